@@ -52,6 +52,12 @@ pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: 
         let answers = ask_all(master_term, &nodes, calls::SnapshotUsage).await;
         live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
     }
+    if needs.failed_replicas && !state.snapshots.is_empty() {
+        for (id, reports) in ask_all(master_term, &nodes, calls::Replicas { disks: Vec::new() }).await {
+            let failed = reports.into_iter().flatten().filter(|report| report.failed.is_some());
+            live.failed_replicas.extend(failed.map(|report| (id, report.disk)));
+        }
+    }
     if let Some(gateway) = nodes.first().filter(|_| needs.backends && !state.services.is_empty()) {
         live.gateway = crate::health::network_facts(&master_term.member, &master_term.agent, *gateway).await;
     }

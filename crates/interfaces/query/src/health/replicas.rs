@@ -50,7 +50,7 @@ pub(super) fn is_up(state: NodeState) -> bool {
     matches!(state, NodeState::Up | NodeState::Maintenance)
 }
 
-fn is_usable(found: &Findings<'_>, disk: DiskId, replica: &MirrorReplica) -> bool {
+pub(super) fn is_usable(found: &Findings<'_>, disk: DiskId, replica: &MirrorReplica) -> bool {
     replica.member.is_some() && is_up(found.node_state(replica.node)) && failure(found, disk, replica.node).is_none()
 }
 

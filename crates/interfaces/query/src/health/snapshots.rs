@@ -1,21 +1,52 @@
-//! Snapshots that were given up, and rollbacks that were left unfinished.
+//! Snapshots that were given up or lack a copy, and rollbacks that were left unfinished.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::Instance;
 use model::health::Severity;
 use model::snapshot::Purpose;
+use model::{Instance, Level};
 use protocol::health::Code;
 use protocol::op::OpId;
 
 use super::Findings;
-use super::replicas::is_up;
+use super::replicas::{is_up, is_usable};
+use crate::explain::node_names;
 
 pub(super) fn check(found: &mut Findings<'_>) {
     check_given_up(found);
     for instance in found.instances() {
         check_rollback(found, instance);
+        check_copies(found, instance);
     }
+}
+
+/// A replica that is out of sync or has failed is a problem already, and so is the finding behind a doubt.
+fn check_copies(found: &mut Findings<'_>, instance: &Instance) {
+    let (state, name) = (found.state, &instance.name);
+    let (mut names, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+    for (disk, mirror) in instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?))) {
+        for (id, cut) in mirror.cuts.iter().filter(|(_, cut)| cut.doubt.is_none()) {
+            let snapshot = state.snapshots.get(id).filter(|it| it.purpose == Purpose::User);
+            let Some(snapshot) = snapshot.filter(|it| it.taken && it.given_up.is_none()) else { continue };
+            for (rid, replica) in &mirror.replicas {
+                if !cut.holders.contains(rid) && is_usable(found, disk, replica) {
+                    names.insert(snapshot.name.as_str());
+                    nodes.insert(replica.node);
+                }
+            }
+        }
+    }
+    if names.is_empty() || state.level < Level::SNAPSHOT_LOG {
+        return;
+    }
+    let noun = if names.len() == 1 { "snapshot" } else { "snapshots" };
+    let (names, nodes) = (Vec::from_iter(names).join(", "), node_names(state, nodes));
+    let text = format!("{name} has no copy of its {noun} {names} on {nodes}.");
+    let advice = format!(
+        "A node fetches a missing copy by itself if it has the space. Free some there, or remove snapshots; \
+         'cardume snapshot list {name}' shows what each needs."
+    );
+    found.add(Code::SnapshotCopyMissing, name, Severity::Warning, text, advice);
 }
 
 fn check_rollback(found: &mut Findings<'_>, instance: &Instance) {

@@ -263,6 +263,22 @@ fn damage_stays_a_problem_after_a_resync_from_it_until_a_comparison_shows_that_i
 }
 
 #[test]
+fn a_snapshot_that_a_working_replica_lacks_is_a_problem_until_it_is_fetched() {
+    use model::snapshot::{CutEvent, CutReport, SnapshotId};
+    let mut it = Fixture::new();
+    it.begin_rollback().activate();
+    let report = |it: &mut Fixture, what| {
+        let (by, id) = (it.state.live(NodeId(2)).unwrap(), SnapshotId(model::Uuid::max()));
+        run(&mut it.state, vec![Command::ReportCut(CutReport { by, disk: DISK, replica: rid(2), id, what })]).unwrap();
+    };
+    report(&mut it, CutEvent::Lost("no space".into()));
+    assert_eq!(it.codes(), "snapshot_copy_missing");
+    assert_eq!(it.report().problems[0].text, "vm1 has no copy of its snapshot one on node02.");
+    report(&mut it, CutEvent::Held);
+    assert_eq!(it.codes(), "");
+}
+
+#[test]
 fn a_resync_that_waits_for_room_for_its_snapshot_is_explained() {
     use model::snapshot::{CutEvent, CutReport};
     for (what, count, advice) in

@@ -74,6 +74,8 @@ pub struct Live {
     pub gateway: protocol::health::NetworkFacts,
     /// The bytes that each snapshot takes on each node.
     pub snapshots: BTreeMap<NodeId, BTreeMap<model::SnapshotId, u64>>,
+    /// The replicas that can't be used, by their node and disk.
+    pub failed_replicas: BTreeSet<(NodeId, DiskId)>,
     /// The packets that the firewall's rules have matched on each node.
     pub firewall_counts: BTreeMap<NodeId, model::firewall::Counts>,
     /// The locks that jobs hold or wait for, by name. Only the master knows them.
@@ -124,6 +126,8 @@ pub struct Needs {
     pub backends: bool,
     /// The space that snapshots take.
     pub snapshots: bool,
+    /// Which replicas have failed.
+    pub failed_replicas: bool,
     /// The firewall's counters.
     pub firewall_counts: bool,
 }
@@ -153,7 +157,9 @@ pub fn needs(query: &Query) -> Needs {
         Resource::Os => Needs { oses: true, ..Needs::default() },
         Resource::Image => Needs { images: fields::any_live(image::FIELDS, names), ..Needs::default() },
         Resource::Service => Needs { backends: fields::any_live(service::FIELDS, names), ..Needs::default() },
-        Resource::Snapshot => Needs { snapshots: fields::any_live(snapshot::FIELDS, names), ..Needs::default() },
+        Resource::Snapshot => {
+            Needs { snapshots: has_any(&["used"]), failed_replicas: has_any(&["nodes"]), ..Needs::default() }
+        }
         Resource::Firewall => Needs { firewall_counts: fields::any_live(firewall::FIELDS, names), ..Needs::default() },
         Resource::Pool => Needs { facts: fields::any_live(pool::FIELDS, names), ..Needs::default() },
         Resource::Export => Needs { exports: true, ..Needs::default() },
@@ -325,6 +331,18 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_failed_replica_is_no_holder_of_a_snapshot() {
+        let state = testing::with_snapshot(testing::cluster());
+        let (asked, snapshot) = (query(Resource::Snapshot, &["nodes"], None), state.snapshots.values().next().unwrap());
+        assert!(needs(&asked).failed_replicas);
+        let mut holders = state.snapshot_holders(snapshot.id);
+        let failed = (holders.pop_last().unwrap(), snapshot.config.disks[0].id);
+        let live = Live { failed_replicas: [failed].into(), ..Live::default() };
+        let others = list(holders.into_iter().map(|node| state.node_name(node)));
+        assert_eq!(table(&state, &live, &asked).unwrap().data, [[others]]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub fn all(state: &State) -> Vec<(String, Row<'_>)> {
 }
 
 type Getter = fn(&State, &Instance, &Snapshot) -> Cell;
-type LiveGetter = fn(&Live, &Snapshot) -> Cell;
+type LiveGetter = fn(&State, &Live, &Snapshot) -> Cell;
 
 /// The fields of a snapshot, ordered by name.
 pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
@@ -29,8 +29,11 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("frozen", "Frozen", Bool, "Whether the guest's file systems were frozen", |_, _, it| Cell::value(it.frozen)),
     def("instance", "Instance", Text, "Its instance", |_, instance, _| Cell::value(instance.name.clone())),
     def("name", "Name", Text, "Name", |_, _, it| Cell::value(it.name.clone())),
-    def("nodes", "Nodes", Other, "Nodes that hold it", |state, _, it| {
-        list(state.snapshot_holders(it.id).into_iter().map(|node| state.node_name(node)))
+    live("nodes", "Nodes", Other, "Nodes that hold it", |state, live, it| {
+        // The state keeps a failed replica as a holder, because its copy may return with it.
+        let has_failed = |node| it.config.disks.iter().any(|disk| live.failed_replicas.contains(&(node, disk.id)));
+        let holders = state.snapshot_holders(it.id).into_iter().filter(|node| !has_failed(*node));
+        list(holders.map(|node| state.node_name(node)))
     }),
     def("reason", "Reason", Text, "Why it was given up", |_, _, it| optional(it.given_up.clone())),
     def("running", "Running", Bool, "Whether the guest was running", |_, _, it| Cell::value(it.running)),
@@ -47,7 +50,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         "Used",
         Unit,
         "Data changed since; it needs at most this space, partly shared with others",
-        |live, it| match live.snapshots.values().filter_map(|usage| usage.get(&it.id)).max() {
+        |_, live, it| match live.snapshots.values().filter_map(|usage| usage.get(&it.id)).max() {
             _ if it.given_up.is_some() => Cell::empty(CellState::Unavailable),
             Some(bytes) => Cell::value(bytes.div_ceil(1 << 20)),
             None => Cell::empty(CellState::NoData),
@@ -60,7 +63,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
 pub fn cell(state: &State, live: &Live, (instance, snapshot): &Row<'_>, field: &str) -> Cell {
     match source(FIELDS, field) {
         Some(Source::State(get)) => get(state, instance, snapshot),
-        Some(Source::Live(get)) => get(live, snapshot),
+        Some(Source::Live(get)) => get(state, live, snapshot),
         Some(Source::NoValue) | None => Cell::empty(CellState::Unknown),
     }
 }

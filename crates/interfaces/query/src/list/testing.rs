@@ -316,6 +316,7 @@ pub fn live(state: &State) -> Live {
         exports: [(NodeId(1), vec!["vm7".to_owned()])].into(),
         images: [(NodeId(1), vec!["installer".to_owned()])].into(),
         snapshots: Default::default(),
+        failed_replicas: Default::default(),
         gateway: Default::default(),
         hardware: Default::default(),
         loads: Default::default(),

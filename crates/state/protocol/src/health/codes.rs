@@ -159,6 +159,8 @@ codes! {
     MoveUnfinished = "move_unfinished", Instance, Warning, [];
     /// A snapshot has lost its data.
     SnapshotGivenUp = "snapshot_given_up", Instance, Warning, [];
+    /// A replica that is in sync lacks a snapshot.
+    SnapshotCopyMissing = "snapshot_copy_missing", Instance, Warning, [];
     /// The failure of a server would need an operator.
     NoAutomaticFailover = "no_automatic_failover", Cluster, OwnCode, [NoQuorum, NodeRewound, NodeDown, NodeMaintenance, WitnessAway];
     /// An instance would not fit or start on another node.
