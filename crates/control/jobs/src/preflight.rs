@@ -197,6 +197,10 @@ impl World for PreflightGate {
         self.world.problems().await
     }
 
+    async fn survey(&self) -> (Vec<model::health::Problem>, Vec<protocol::agent::Problem>) {
+        self.world.survey().await
+    }
+
     fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {
         self.world.without_uplink()
     }

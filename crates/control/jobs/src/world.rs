@@ -115,6 +115,12 @@ pub trait World: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns those problems with the nodes' present capacity, and the [findings](protocol::health::HealthReport::findings)
+    /// of their checks.
+    async fn survey(&self) -> (Vec<model::health::Problem>, Vec<protocol::agent::Problem>) {
+        (self.problems().await, Vec::new())
+    }
+
     /// Returns the nodes that answer only on the secondary network.
     fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {
         Default::default()

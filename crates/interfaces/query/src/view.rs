@@ -120,7 +120,7 @@ impl View {
             None if is_known => (Verdict::Ok, "Your instances have no problem.".into()),
             None => (Verdict::Unknown, "No problem of your instances is known, but facts are missing.".into()),
         };
-        let (nodes, services, balance_interval_s, room_mib, causes, notes, inspected_at) = Default::default();
+        let (nodes, services, balance_interval_s, room_mib, causes, notes, inspected_at, findings) = Default::default();
         HealthReport {
             verdict,
             summary,
@@ -137,6 +137,7 @@ impl View {
             causes,
             notes,
             inspected_at,
+            findings,
         }
     }
 

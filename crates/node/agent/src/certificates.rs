@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use model::{Cluster, Timestamp, Uuid};
+use model::{Cluster, Uuid};
 use parking_lot::Mutex;
 use protocol::Failure;
-use protocol::agent::{FilePart, Problem};
+use protocol::agent::FilePart;
 use rpc::{CertResolver, Identity, NodeKey};
 use tokio::sync::watch;
 
@@ -55,18 +55,9 @@ impl Certificates {
         self.identity.cert_resolver().expiry().into_iter().chain(self.api.expiry()).min()
     }
 
-    /// Reports certificates that expire soon: as in Ganeti, a warning 30 days before and an error 7 days before.
-    pub fn problems(&self, now: Timestamp) -> Vec<Problem> {
-        let all = [(self.identity.cert_resolver(), "the node"), (&self.api, "the remote API")];
-        let problem = |(resolver, of): (&CertResolver, &str)| {
-            let days = (resolver.expiry()? - (now.0 / 1_000_000).cast_signed()).div_euclid(86_400);
-            let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} day(s)") };
-            let text =
-                format!("the certificate of {of}, or its authority's, {when}; see 'cardume cluster renew-crypto'");
-            let (code, kind) = ("ECLUSTERCERT".into(), "node".into());
-            (days < 30).then_some(Problem { code, kind, name: String::new(), text, warning: days >= 7, defect: None })
-        };
-        all.into_iter().filter_map(problem).collect()
+    /// Whether that is the remote API's own.
+    pub fn is_api_first(&self) -> bool {
+        self.api.expiry().is_some_and(|expiry| Some(expiry) == self.first_expiry())
     }
 
     /// Generates a key and returns its signing request in PEM.

@@ -50,7 +50,7 @@ const FAULTS: &[[&str; 4]] = &[
         "node01",
         "openssl req -x509 -newkey ed25519 -noenc -subj /CN=api -days 2 -keyout - >/run/api.pem \
          && gnt-cluster renew-crypto --rapi-certificate=/run/api.pem",
-        "ERROR:ECLUSTERCERT:node:node02:the certificate of the remote API",
+        "ERROR:ECLUSTERCERT:node:node02:The certificate of the remote API",
         "gnt-cluster renew-crypto --new-rapi-certificate",
     ],
 ];

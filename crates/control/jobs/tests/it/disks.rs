@@ -333,21 +333,13 @@ fn faulty_disks(lab: &Arc<Lab>) -> Vec<String> {
 }
 
 #[test]
-fn a_verification_finds_replicas_that_are_not_as_they_should_be() {
+fn a_verification_shows_what_status_knows_of_replicas() {
     let lab = Lab::with(created_mirrored("vm1", true));
     assert_eq!(faulty_disks(&lab), Vec::<String>::new());
-    lab.inner().no_resync = true;
-    outdate(&lab, "vm1", 2);
-    let degraded = |index| {
-        format!(
-            "ERROR:EINSTANCEFAULTYDISK:instance:vm1:disk/{index} on node02 is degraded; local disk state is 'inconsistent'"
-        )
-    };
-    assert_eq!(faulty_disks(&lab), [degraded(0), degraded(1)]);
-    lab.change_machine(2, |machine| drop(machine.mirrored.stored.pop_last()));
-    let gone = "couldn't retrieve status for disk/1 on node02: no such replica is open there";
-    let found = faulty_disks(&lab);
-    assert!(found.contains(&format!("ERROR:EINSTANCEFAULTYDISK:instance:vm1:{gone}")), "{found:?}");
+    lab.inner().findings =
+        vec![protocol::agent::Problem::error("EINSTANCEFAULTYDISK", "instance", "vm1", "degraded".into())];
+    assert_eq!(faulty_disks(&lab), ["ERROR:EINSTANCEFAULTYDISK:instance:vm1:degraded"]);
+    lab.inner().findings.clear();
     lab.mark_offline(2);
     lab.set_problem(protocol::health::Code::NodeMaintenance, "node02");
     let offline = "ERROR:EINSTANCEBADNODE:instance:vm1:instance has offline secondary node(s) node02";

@@ -70,6 +70,8 @@ pub struct Inner {
     /// Disables changes of Ceph's blocklist.
     pub is_ceph_silent: bool,
     pub problems: Vec<model::health::Problem>,
+    /// What the checks of `cardume status` tell a verification.
+    pub findings: Vec<protocol::agent::Problem>,
     pub transcript: Transcript,
 }
 

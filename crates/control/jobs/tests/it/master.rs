@@ -280,6 +280,11 @@ impl World for Master {
         self.lab.inner().problems.clone()
     }
 
+    async fn survey(&self) -> (Vec<model::health::Problem>, Vec<protocol::agent::Problem>) {
+        let inner = self.lab.inner();
+        (inner.problems.clone(), inner.findings.clone())
+    }
+
     fn now(&self) -> Timestamp {
         Timestamp(self.lab.inner().clock)
     }

@@ -7,7 +7,7 @@ use protocol::Opcode;
 use protocol::op::*;
 use serde_json::{Value, json};
 
-use crate::disks::{created_mirrored, grow, mirrored, replace};
+use crate::disks::{created_mirrored, grow, replace};
 use crate::lab::Lab;
 use crate::operations::*;
 
@@ -121,33 +121,14 @@ fn an_instance_comes_into_a_group_only_as_its_policy_allows() {
 }
 
 #[test]
-fn verification_reports_n_plus_one_failures() {
+fn a_verification_shows_a_lack_of_memory_unless_that_is_skipped() {
     let lab = Lab::new();
-    let memory = |name: &str, mib: u64| {
-        let mut op = mirrored(name);
-        op.beparams.insert("memory".into(), model::ParamValue::Int(mib as i64));
-        Opcode::InstanceCreate(Box::new(op))
+    lab.inner().findings = vec![protocol::agent::Problem::error("ENODEN1", "node", "node02", "too little".into())];
+    let lacks = |skip: &[OptionalCheck]| {
+        Vec::from_iter(verified(&lab, skip).into_iter().filter(|line| line.contains("ENODEN1")))
     };
-    lab.run(memory("vm1", 1000)).unwrap();
-    lab.run(memory("vm2", 1000)).unwrap();
-    let lacks = |lab: &Arc<Lab>, skip: &[OptionalCheck]| {
-        let lines = verified(lab, skip).into_iter().filter(|line| line.contains("ENODEN1"));
-        lines.collect::<Vec<_>>()
-    };
-    assert_eq!(lacks(&lab, &[]), Vec::<String>::new());
-    lab.change_machine(2, |machine| machine.memory_free_mib = 1999);
-    let line = "  - ERROR:ENODEN1:node:node02:not enough memory to accomodate instance failovers should node node01 fail \
-                (2000MiB needed, 1999MiB available)";
-    assert_eq!(lacks(&lab, &[]), [line]);
-    assert_eq!(lacks(&lab, &[OptionalCheck::SpareMemory]), Vec::<String>::new());
-    // Stopped instances and those without `auto_balance` need no spare memory.
-    let change = json!({"instance_name": "vm2", "beparams": {"auto_balance": false}});
-    lab.run(Opcode::InstanceSetParams(serde_json::from_value(change).unwrap())).unwrap();
-    assert_eq!(lacks(&lab, &[]), Vec::<String>::new());
-    lab.change_machine(2, |machine| machine.memory_free_mib = 999);
-    assert_eq!(lacks(&lab, &[]).len(), 1);
-    lab.run(shutdown("vm1")).unwrap();
-    assert_eq!(lacks(&lab, &[]), Vec::<String>::new());
+    assert_eq!(lacks(&[]), ["  - ERROR:ENODEN1:node:node02:too little"]);
+    assert_eq!(lacks(&[OptionalCheck::SpareMemory]), Vec::<String>::new());
 }
 
 fn creation(parameter: &str, value: &Value, has_node: bool) -> Opcode {

@@ -16,7 +16,7 @@ use rpc::Lane;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::{HealthCache, NODE_QUERY_TIMEOUT, assess, links, targets};
+use super::{HealthCache, NODE_QUERY_TIMEOUT, assess, links, replicas, targets};
 use crate::MasterTerm;
 
 /// Path on the node port: runs [`probe_now`].
@@ -100,6 +100,7 @@ pub async fn probe_now(member: &Member, agent: &Agent, cache: &HealthCache) {
     tokio::join!(
         agent.try_start(member),
         links::probe_ports(member, &agent.probes, &cache.ports),
+        replicas::probe(agent, &cache.storage),
         targets::probe_all(member, &agent.probes),
         agent.observer.probe_neighbours(member, &agent.probes)
     );

@@ -61,6 +61,11 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
     let guests = agent.inspector.guest_states(&mut probes).await;
     let mut storage = cache.storage.lock().clone();
     let mut network = agent.networks.facts();
+    if member.state().level < Level::INSPECTIONS {
+        storage.disconnected.clear();
+    } else {
+        probes.is_api_certificate_first = member.certificates.is_api_first();
+    }
     if member.state().level < Level::START_TRIALS {
         network.fails_as_gateway = false;
         (probes.asleep, probes.unmanaged, probes.daemon_crashes, storage.inodes) = Default::default();
@@ -97,6 +102,13 @@ pub(crate) async fn missing_disks(member: &Member, agent: &Agent, node: NodeId) 
 pub async fn local_report(control: &ControlPlane) -> HealthReport {
     let master_term = control.master_term.borrow().clone();
     assess(&control.member, &control.agent, &control.health, master_term.as_deref(), NODE_QUERY_TIMEOUT).await.1
+}
+
+impl MasterTerm {
+    /// A job can wait for a busy node, whose problems would otherwise be those that were last recorded.
+    pub(crate) async fn assess_for_job(&self) -> HealthReport {
+        assess(&self.member, &self.agent, &self.health, Some(self), 4 * NODE_QUERY_TIMEOUT).await.1
+    }
 }
 
 /// Surveys the nodes, and returns the report with the state that it is based on.

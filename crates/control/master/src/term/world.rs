@@ -171,9 +171,13 @@ impl World for MasterTerm {
     }
 
     async fn problems(&self) -> Vec<model::health::Problem> {
-        // A job can wait for a busy node, whose problems would otherwise be those that were last recorded.
-        let timeout = 4 * crate::health::NODE_QUERY_TIMEOUT;
-        crate::health::assess(&self.member, &self.agent, &self.health, Some(self), timeout).await.1.problems
+        self.assess_for_job().await.problems
+    }
+
+    async fn survey(&self) -> (Vec<model::health::Problem>, Vec<Problem>) {
+        self.failover().refresh_capacity(&self.member.state(), 2 * crate::health::NODE_QUERY_TIMEOUT).await;
+        let report = self.assess_for_job().await;
+        (report.problems, report.findings)
     }
 
     fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {

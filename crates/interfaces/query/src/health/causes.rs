@@ -32,7 +32,7 @@ fn affects(state: &State, cause: &Problem, code: Code, effect: &Problem) -> bool
         (ObjectKind::Cluster, _) | (_, ObjectKind::Cluster) => true,
         (ObjectKind::Node, ObjectKind::Instance) => {
             let objects = state.node_by_name(&cause.name).zip(state.instance_by_name(&effect.name));
-            let concerns_replicas = matches!(code, Code::SingleCopy | Code::IoStalled);
+            let concerns_replicas = matches!(code, Code::SingleCopy | Code::ReplicaDisconnected | Code::IoStalled);
             objects.is_some_and(|((node, _), instance)| {
                 instance.primary == node || concerns_replicas && instance.secondaries.contains(&node)
             })

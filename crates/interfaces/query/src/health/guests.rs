@@ -6,7 +6,7 @@ use model::params::HvParams;
 use model::{AdminState, Instance, Provision, State};
 use protocol::health::{Code, GuestState, NodeState};
 
-use super::Findings;
+use super::{Finding, Findings};
 
 /// Seconds after which a job's step no longer excuses that a guest is down.
 const LONG_STEP_THRESHOLD_S: u64 = 20;
@@ -86,6 +86,8 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 let text = format!("{name} is paused on {node} after an I/O error.");
                 let advice = "Its storage is full or failing. The guest resumes by itself when that is repaired.";
                 found.add(Code::GuestPaused, name, Critical, text, advice);
+                let text = format!("is paused after an I/O error on node {node}. {advice}");
+                found.for_verify.push(Finding::error("EINSTANCEFAULTYDISK", "instance", name, text));
             }
             GuestState::Paused => {
                 let advice = format!(

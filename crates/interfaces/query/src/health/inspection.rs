@@ -84,18 +84,14 @@ fn twins(finding: &Finding, kind: ObjectKind) -> &'static [Code] {
     use Code::*;
     let is_error = !finding.warning;
     match finding.code.as_str() {
-        "ECLUSTERCERT" if kind == ObjectKind::Node => &[CertificateExpiring],
         "ECLUSTERHA" if kind == ObjectKind::Cluster => &[NoAutomaticFailover],
         "ECLUSTERQUORUM" | "ENODEEXEMPT" | "ENODELEASE" => &[NoAutomaticFailover],
         "ENODERPC" => &[NodeDown, WitnessAway, NodeRewound, StateDiverged],
-        "ENODETIME" => &[ClockSkew, ClockJumped],
-        "ENODEN1" => &[NoTakeoverTarget],
         "ENODEORPHANINSTANCE" | "EINSTANCEWRONGNODE" => &[GuestUnexpected],
         "ENODENET" if is_error => &[BridgeFailing, NetworkFailing, LinkFailing, PortBlocked, NoTakeoverTarget],
         "ENODEHV" if is_error => &[NoTakeoverTarget, StartFailing, GuestUnmanaged],
         "ENODEFILESTORAGEPATHUNUSABLE" | "ENODESHAREDFILESTORAGEPATHUNUSABLE" => &[MountFailing, StorageUnsafe],
         "EINSTANCEBADNODE" => &[NodeDown, NodeMaintenance, NodeRewound],
-        "EINSTANCEFAULTYDISK" => &[SingleCopy, Resync, ReplicasDiffer, DiskDamaged, GuestPaused, ProbeFailing],
         "EINSTANCEMISSINGDISK" => &[DiskMissing, SingleCopy, PoolUnavailable, MountFailing],
         _ => &[],
     }

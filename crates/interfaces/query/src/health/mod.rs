@@ -26,6 +26,7 @@ mod ft;
 mod guests;
 mod inspection;
 mod links;
+mod memory;
 mod neighbours;
 mod networks;
 mod nodes;
@@ -49,6 +50,7 @@ use std::sync::Arc;
 
 use model::health::{Problem, ProblemId, Severity};
 use model::{Instance, NodeId, State, Timestamp};
+use protocol::agent::Problem as Finding;
 use protocol::format::{date_time_utc, natural_cmp};
 use protocol::health::{
     Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Probes, Verdict,
@@ -124,6 +126,8 @@ struct Findings<'a> {
     /// The observer's clock.
     now: Timestamp,
     problems: BTreeMap<ProblemId, Problem>,
+    /// See [`HealthReport::findings`].
+    for_verify: Vec<Finding>,
 }
 
 impl<'a> Findings<'a> {
@@ -191,7 +195,7 @@ fn cluster_name(state: &State) -> &str {
 
 /// Assesses the cluster's health.
 pub fn report(state: &State, survey: &Survey) -> HealthReport {
-    let mut found = Findings { state, survey, now: survey.now, problems: BTreeMap::new() };
+    let mut found = Findings { state, survey, now: survey.now, problems: BTreeMap::new(), for_verify: Vec::new() };
     rewind::check(&mut found);
     nodes::check(&mut found);
     links::check(&mut found);
@@ -210,6 +214,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     fills::check(&mut found);
     let services = networks::check(&mut found);
     let manual = failover::check(&mut found);
+    memory::check(&mut found);
     ft::check(&mut found);
     rules::check(&mut found);
     projects::check(&mut found);
@@ -250,6 +255,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
         causes,
         notes: survey.inspection.as_ref().map(|inspection| inspection.notes.clone()).unwrap_or_default(),
         inspected_at: survey.inspection.as_ref().map(|inspection| inspection.at),
+        findings: found.for_verify,
     }
 }
 

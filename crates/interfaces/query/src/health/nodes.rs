@@ -10,7 +10,7 @@ use protocol::format::{Units, size};
 use protocol::health::{Code, Inodes, NodeFacts, NodeState};
 use protocol::op::OpId;
 
-use super::{Answer, Findings, Survey, recorded};
+use super::{Answer, Finding, Findings, Survey, recorded};
 use crate::explain::node_names;
 
 /// Used space of a file system at which it is a warning, and at which it is critical.
@@ -22,6 +22,8 @@ const HYSTERESIS_PERCENT: u64 = 2;
 const SLOW_FSYNC_THRESHOLD: Duration = Duration::from_millis(250);
 /// Clock difference that shows a node without time synchronisation. Leases do not depend on the wall clock.
 const CLOCK_SKEW_THRESHOLD: Duration = Duration::from_secs(5);
+/// Clock difference above which `verify` fails, as in Ganeti.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(150);
 /// Days before a certificate's expiry at which it is a warning, and at which it is critical.
 const CERTIFICATE_WARNING_DAYS: i64 = 30;
 const CERTIFICATE_CRITICAL_DAYS: i64 = 7;
@@ -267,6 +269,10 @@ fn fsync(found: &mut Findings<'_>, id: NodeId, name: &str, facts: &NodeFacts) {
 fn clock(found: &mut Findings<'_>, name: &str, time: Timestamp, (sent, received): (Timestamp, Timestamp)) {
     let (ahead, behind) = (time.0.saturating_sub(received.0), sent.0.saturating_sub(time.0));
     let skew = Duration::from_micros(ahead.max(behind));
+    if skew > MAX_CLOCK_SKEW {
+        let text = format!("Node time diverges by at least {:.1}s from master node time", skew.as_secs_f64());
+        found.for_verify.push(Finding::error("ENODETIME", "node", name, text));
+    }
     let is_open = recorded(found.state, Code::ClockSkew, name).is_some();
     if skew >= if is_open { CLOCK_SKEW_THRESHOLD / 2 } else { CLOCK_SKEW_THRESHOLD } {
         let direction = if ahead > behind { "ahead of" } else { "behind" };
@@ -282,8 +288,15 @@ fn certificate(found: &mut Findings<'_>, name: &str, facts: &NodeFacts) {
     if days < CERTIFICATE_WARNING_DAYS {
         let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} day(s)") };
         let severity = if days < CERTIFICATE_CRITICAL_DAYS { Critical } else { Warning };
-        let advice = "'cardume cluster verify' names it. See the runbook 'Certificate expiring'.";
-        found.add(Code::CertificateExpiring, name, severity, format!("A certificate of {name} {when}."), advice);
+        let which = if found.state.level < Level::INSPECTIONS {
+            format!("A certificate of {name}")
+        } else if facts.probes.is_api_certificate_first {
+            format!("The certificate of the remote API on {name}, or its authority's,")
+        } else {
+            format!("The node certificate of {name}, or the cluster CA's,")
+        };
+        let advice = "Replace it with 'cardume cluster renew-crypto'; see the runbook 'Certificate expiring'.";
+        found.add(Code::CertificateExpiring, name, severity, format!("{which} {when}."), advice);
     }
 }
 

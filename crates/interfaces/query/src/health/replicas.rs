@@ -1,13 +1,13 @@
-//! Mirrored instances that lack a copy.
+//! Mirrored instances that lack a copy, or the connection to one.
 
 use std::collections::BTreeSet;
 
 use model::health::Severity::{Critical, Warning};
 use model::{AdminState, DiskId, Instance, MirrorReplica, NodeId, Provision, State};
 use protocol::format::{Units, date_time_utc, size};
-use protocol::health::{Code, Copies, HeldBackReplica, NodeState};
+use protocol::health::{Code, Copies, HeldBackReplica, NodeState, Probes};
 
-use super::{Findings, node_state, recorded};
+use super::{Finding, Findings, node_state, recorded};
 use crate::explain::node_names;
 
 /// Returns a mirrored instance's copies according to the replicated state and its recorded problems.
@@ -70,6 +70,8 @@ fn failure<'a>(found: &Findings<'a>, disk: DiskId, node: NodeId) -> Option<&'a S
 pub(super) fn check(found: &mut Findings<'_>) {
     for instance in found.instances().filter(|it| it.provision == Provision::Ready) {
         super::damage::check(found, instance);
+        check_connections(found, instance);
+        add_findings(found, instance);
         let Some(copies) = observed_copies(found, instance).filter(|it| it.in_sync < it.wanted) else { continue };
         let mirrors = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?)));
         let replicas = mirrors.flat_map(|(disk, mirror)| mirror.replicas.values().map(move |it| (disk, it)));
@@ -152,6 +154,58 @@ pub(super) fn check(found: &mut Findings<'_>) {
             found.add(Code::Resync, name, Warning, text, advice);
         } else if found.survey.facts(instance.primary).is_none() {
             found.keep(Code::Resync, name);
+        }
+    }
+}
+
+/// An idle guest's replica stays in the in-sync set without a connection, so its copy still counts.
+fn check_connections(found: &mut Findings<'_>, instance: &Instance) {
+    let (state, survey, name) = (found.state, found.survey, &instance.name);
+    let Some(facts) = survey.facts(instance.primary) else { return found.keep(Code::ReplicaDisconnected, name) };
+    let lost = facts.storage.disconnected.iter().find(|lost| {
+        let mirror = instance.disks.iter().find(|disk| disk.id == lost.disk).and_then(|disk| disk.mirror.as_ref());
+        let mut replicas = mirror.into_iter().flat_map(|mirror| mirror.replicas.values());
+        replicas.any(|replica| state.node_name(replica.node) == lost.node && is_usable(found, lost.disk, replica))
+    });
+    if let Some(lost) = lost {
+        let text = format!("{name} is not connected to its replica on {} ({}).", lost.node, lost.why);
+        let advice = format!("Its next write leaves that replica out of sync. See 'cardume disk status {name}'.");
+        found.add(Code::ReplicaDisconnected, name, Warning, text, advice);
+    }
+}
+
+/// Gives `verify` a finding for each replica that is not usable, or not known to be.
+fn add_findings(found: &mut Findings<'_>, instance: &Instance) {
+    let (state, survey) = (found.state, found.survey);
+    let is_in_use = instance.owner.is_some_and(|owner| is_up(found.node_state(owner.node)));
+    let probe_failure = |node| survey.facts(node)?.probes.failing.get(Probes::REPLICAS);
+    for (index, disk) in instance.disks.iter().enumerate() {
+        for replica in disk.mirror.iter().flat_map(|mirror| mirror.replicas.values()) {
+            let (fault, warning) = if replica.deferred {
+                ("is not created yet; see 'cardume status'".to_owned(), false)
+            } else if !is_up(found.node_state(replica.node)) {
+                // Its node has a finding, and only a primary needs its peers.
+                if !is_in_use {
+                    continue;
+                }
+                ("is not connected to its primary".to_owned(), false)
+            } else if let Some(why) = probe_failure(replica.node) {
+                (format!("can't be examined: {why}"), false)
+            } else if let Some(why) = failure(found, disk.id, replica.node) {
+                (format!("can't be used: {why}"), false)
+            } else if replica.member.is_none() {
+                // As in Ganeti, a running resync is only a warning.
+                let mut sources = std::iter::once(&instance.primary).chain(&instance.secondaries);
+                let is_source =
+                    |id: &NodeId| survey.facts(*id).is_some_and(|facts| facts.storage.resyncs.contains_key(&disk.id));
+                ("is degraded; it is out of sync".to_owned(), sources.any(is_source))
+            } else {
+                continue;
+            };
+            let text = format!("disk/{index} on {} {fault}", state.node_name(replica.node));
+            found
+                .for_verify
+                .push(Finding { warning, ..Finding::error("EINSTANCEFAULTYDISK", "instance", &instance.name, text) });
         }
     }
 }

@@ -21,6 +21,7 @@ mod maintenance;
 mod network;
 mod outcomes;
 mod standby;
+mod verify;
 
 const NOW: Timestamp = Timestamp(1_000_000_000_000_000);
 

@@ -19,7 +19,7 @@ use crate::drives::formatting;
 use crate::host::{fencing, packages, paths, programs, remote};
 use crate::hypervisors::run_name;
 use crate::machines::cloud_init;
-use crate::member::{AGENT_PATH, Member, now};
+use crate::member::{AGENT_PATH, Member};
 use crate::migration::SendRequest;
 use crate::{drill, to_failure};
 
@@ -339,7 +339,7 @@ impl Agent {
                 Verify(request) => {
                     let images = self.library.missing_images(member).await?;
                     let problems = self.inspector.verify(&request, member.state().level, &self.probes).await?;
-                    Ok([problems, member.certificates.problems(now()), images].concat())
+                    Ok([problems, images].concat())
                 },
                 Facts { file_storage_dir, volumes, pools, soon, survey } => {
                     let inventory = async { Some(self.machines.inventory(survey.as_ref()?, soon).await) };

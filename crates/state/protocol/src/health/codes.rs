@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 pub enum InVerify {
     /// Under the code and with the severity that scripts rely on. The verification has no check for it.
     Translated,
+    /// Likewise, but by the [findings](super::HealthReport::findings) that its check adds. Their severity or their number
+    /// depends on facts that the problem does not carry.
+    Detailed,
     /// By an expensive check that looks at the part itself, where `status` has a sample that is some seconds old. That
     /// check's findings reach `status` through the master's inspections.
     OwnCode,
@@ -142,13 +145,15 @@ codes! {
     /// Backends of a virtual service fail their health check.
     BackendDown = "backend_down", Cluster, Warning, [];
     /// A mirrored instance has only one usable copy.
-    SingleCopy = "single_copy", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, PoolUnavailable, SlowStorage];
+    SingleCopy = "single_copy", Instance, Detailed, [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, PoolUnavailable, SlowStorage];
+    /// A replica is in sync and its node is up, but its primary has no connection to it.
+    ReplicaDisconnected = "replica_disconnected", Instance, Translated, [LinkFailing, PortBlocked];
     /// The replicas of a disk hold different data.
     ReplicasDiffer = "replicas_differ", Instance, Translated, [];
     /// No replica of a disk that is in sync is free of known damage.
     DiskDamaged = "disk_damaged", Instance, Translated, [];
     /// A replica is being resynchronised, or waits for that.
-    Resync = "resync", Instance, OwnCode, [];
+    Resync = "resync", Instance, Detailed, [];
     /// A guest that was started at once needs data that its backup does not give.
     RestoreStalled = "restore_stalled", Instance, Warning, [];
     /// A guest that was started at once still depends on its backup.
@@ -165,6 +170,8 @@ codes! {
     NoAutomaticFailover = "no_automatic_failover", Cluster, OwnCode, [NoQuorum, NodeRewound, NodeDown, NodeMaintenance, WitnessAway];
     /// An instance would not fit or start on another node.
     NoTakeoverTarget = "no_takeover_target", Instance, OwnCode, [];
+    /// A node lacks the memory for the instances that it would get if another one failed.
+    MemoryShort = "memory_short", Node, Detailed, [];
     /// A running guest with `ft=on` would boot after a takeover.
     FtUnprotected = "ft_unprotected", Instance, Translated, [SingleCopy, NoAutomaticFailover];
     /// Running instances break a placement rule.
@@ -184,7 +191,7 @@ codes! {
     /// Something is recorded as having happened in the future.
     TimeInFuture = "time_in_future", Cluster, Warning, [];
     /// A certificate expires soon, or has expired.
-    CertificateExpiring = "certificate_expiring", Node, OwnCode, [];
+    CertificateExpiring = "certificate_expiring", Node, Translated, [];
     /// The last order of a certificate by ACME has failed, or its renewal is overdue.
     RenewalFailing = "renewal_failing", Cluster, Warning, [];
     /// Nodes support a higher feature level than the cluster has.

@@ -117,6 +117,9 @@ pub struct Probes {
     /// How many daemons in a row have crashed, if they are a crash loop that may not be over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub daemon_crashes: Option<u32>,
+    /// Whether [`NodeFacts::certificate_expiry`] is that of a certificate which was installed for the remote API.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_api_certificate_first: bool,
     /// Why its copy of the cluster state cannot be used.
     pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.
@@ -126,6 +129,9 @@ pub struct Probes {
 }
 
 impl Probes {
+    /// The key of the node's replicas in [`Self::failing`].
+    pub const REPLICAS: &str = "its replicas";
+
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -414,6 +420,19 @@ pub struct StorageFacts {
     pub resyncs: BTreeMap<DiskId, ResyncReport>,
     /// The disks whose replica on this node cannot be used, with the reason.
     pub failed: BTreeMap<DiskId, String>,
+    /// The connections that its primary replicas have lacked for longer than a restart of a disk process takes.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub disconnected: BTreeSet<Disconnection>,
+}
+
+/// A replica to which its primary has no connection. It stays in sync until the guest writes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Disconnection {
+    pub disk: DiskId,
+    /// The name of the replica's node.
+    pub node: String,
+    /// The state of the connection, with the reason if the replica is refused.
+    pub why: String,
 }
 
 /// The space on a file system.

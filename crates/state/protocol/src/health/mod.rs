@@ -163,6 +163,9 @@ pub struct HealthReport {
     /// When the master last inspected the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inspected_at: Option<Timestamp>,
+    /// What the checks behind the problems have found, in the terms of `cardume cluster verify`. Only that needs them.
+    #[serde(skip)]
+    pub findings: Vec<crate::agent::Problem>,
 }
 
 /// Something that an owner should know, and may have intended.

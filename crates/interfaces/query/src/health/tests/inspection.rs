@@ -1,7 +1,5 @@
 //! What `status` makes of the findings of `verify`.
 
-use protocol::agent::Problem as Finding;
-
 use super::*;
 
 impl Fixture {
@@ -46,16 +44,19 @@ fn a_problem_stays_while_it_cannot_be_checked() {
 
 #[test]
 fn an_error_is_shown_by_its_quick_check_or_else_by_itself() {
-    let paused = [Finding::error("EINSTANCEFAULTYDISK", "instance", "vm1", "is paused".into())];
+    let missing = [Finding::error("EINSTANCEMISSINGDISK", "instance", "vm1", "it is gone".into())];
     let codes = |change: fn(&mut Fixture)| {
         let mut it = Fixture::new();
         change(&mut it);
-        it.inspect(&paused);
-        it.inspect(&paused);
+        it.inspect(&missing);
+        it.inspect(&missing);
         it.codes()
     };
     assert_eq!(codes(|_| ()), "instance_defect");
-    assert_eq!(codes(|it| it.guest(GuestState::IoError)), "GUEST_PAUSED");
+    assert_eq!(
+        codes(|it| it.facts(1).probes.missing_disks = Some([(DISK, "it is gone".into())].into())),
+        "DISK_MISSING"
+    );
     assert_eq!(
         codes(|it| {
             it.guest(GuestState::Down);

@@ -1,4 +1,4 @@
-//! Checks of a group's nodes: whether they answer, what they find in themselves, their orphans and their spare memory.
+//! Checks of a group's nodes: whether they answer, what they find in themselves, and their orphans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use placement::n_plus_one;
 use protocol::agent::{Facts, Problem, StoredReplica, VerifyRequest, calls};
 use protocol::op::OptionalCheck;
 
-use super::instances::{instance_status, mirror_status};
+use super::instances::instance_status;
 use super::report::{Report, VERIFY_RPC_TIMEOUT, gather};
 use super::view::Section;
 use super::{cross_node, fit};
@@ -17,9 +17,6 @@ use crate::CallError;
 use crate::context::Halt;
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::node::orphans;
-
-/// Clock skew in seconds above which a node is reported.
-const MAX_CLOCK_SKEW_SECONDS: f64 = 150.0;
 
 /// Checks the nodes of a group and what runs on them. Returns the nodes that have answered.
 pub(super) async fn check(report: &mut Report<'_>, group: GroupId) -> Result<Vec<NodeId>, Halt> {
@@ -36,8 +33,6 @@ pub(super) async fn check(report: &mut Report<'_>, group: GroupId) -> Result<Vec
     report.stage(format!("Gathering disk information ({} nodes)", members.len())).await?;
     let problems = gather(&online, |id| verify_node(report, &state, &online, id)).await;
     let hosts = fit::hosts(report, &state, &facts).await;
-    let list_replicas = |id| report.ask(id, calls::Replicas { disks: Vec::new() }, VERIFY_RPC_TIMEOUT);
-    let replicas = gather(&with_replicas(&state, &online), list_replicas).await;
 
     report.stage("Verifying configuration file consistency").await?;
     let index = report.world.applied_index();
@@ -59,7 +54,6 @@ pub(super) async fn check(report: &mut Report<'_>, group: GroupId) -> Result<Vec
         report.show(Section::Instances(*id)).await?;
     }
     instance_status(report, &state, &members, &facts).await?;
-    mirror_status(report, &state, &members, &replicas).await?;
     report.stage("Verifying orphan volumes").await?;
     for problem in with_code(&problems, "ENODEORPHANLV") {
         report.problem(problem).await?;
@@ -67,7 +61,9 @@ pub(super) async fn check(report: &mut Report<'_>, group: GroupId) -> Result<Vec
     orphaned_replicas(report, &state, &online).await?;
     if !report.options.skip_checks.contains(&OptionalCheck::SpareMemory) {
         report.stage("Verifying N+1 Memory redundancy").await?;
-        check_n_plus_one(report, &state, &hosts).await?;
+        for id in &members {
+            report.show(Section::SpareMemory(*id)).await?;
+        }
     }
     report.stage("Other Notes").await?;
     notes(report, &state, &members).await?;
@@ -115,14 +111,6 @@ async fn orphaned_replicas(report: &mut Report<'_>, state: &State, nodes: &[Node
         }
     }
     Ok(())
-}
-
-/// Returns those of `nodes` that hold replicas of mirrored disks.
-fn with_replicas(state: &State, nodes: &[NodeId]) -> Vec<NodeId> {
-    let disks = state.instances.values().flat_map(|instance| &instance.disks);
-    let replicas = disks.filter_map(|disk| disk.mirror.as_ref()).flat_map(|mirror| mirror.replicas.values());
-    let holders: BTreeSet<NodeId> = replicas.map(|replica| replica.node).collect();
-    nodes.iter().copied().filter(|node| holders.contains(node)).collect()
 }
 
 async fn verify_node(
@@ -213,17 +201,10 @@ async fn node_status(
                 let text = "was declared dead, and has not come back since".to_owned();
                 report.error("ENODERPC", "node", &name, text).await?;
             }
-            None => {}
+            None | Some(Ok(_)) => {}
             Some(Err(error)) => {
                 let text = format!("while contacting node: {}", error_text(error)?);
                 report.error("ENODERPC", "node", &name, text).await?;
-            }
-            Some(Ok(facts)) => {
-                let skew = (facts.time as f64 - report.world.now().0 as f64).abs() / 1e6;
-                if skew > MAX_CLOCK_SKEW_SECONDS {
-                    let text = format!("Node time diverges by at least {skew:.1}s from master node time");
-                    report.error("ENODETIME", "node", &name, text).await?;
-                }
             }
         }
         match problems.get(id) {
@@ -238,24 +219,6 @@ async fn node_status(
                 report.error("ENODERPC", "node", &name, text).await?;
             }
         }
-    }
-    Ok(())
-}
-
-async fn check_n_plus_one(
-    report: &mut Report<'_>,
-    state: &State,
-    hosts: &BTreeMap<NodeId, placement::Host>,
-) -> Result<(), Halt> {
-    let free = hosts.iter().map(|(id, host)| (*id, host.memory.free_mib(state, *id, None))).collect();
-    for shortage in n_plus_one::shortages(state, &free) {
-        let text = format!(
-            "not enough memory to accomodate instance failovers should node {} fail ({}MiB needed, {}MiB available)",
-            state.node_name(shortage.lost),
-            shortage.needed_mib,
-            shortage.free_mib
-        );
-        report.error("ENODEN1", "node", &state.node_name(shortage.node), text).await?;
     }
     Ok(())
 }

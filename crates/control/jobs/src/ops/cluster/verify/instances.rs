@@ -1,11 +1,10 @@
-//! Verification of instances and their mirrored disks.
+//! Verification of instances: their policy, their groups, and where they run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::policy::Violation;
-use model::{Instance, NodeId, Provision, RunId, State};
-use protocol::agent::{Facts, Problem};
-use protocol::disks::ReplicaReport;
+use model::{NodeId, RunId, State};
+use protocol::agent::Facts;
 
 use super::report::Report;
 use super::view;
@@ -39,18 +38,8 @@ pub(super) async fn instance_status(
                 let text = format!("is marked as running and lives on node {node}, which does not answer");
                 report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
             }
-            Some(Ok(facts)) => {
-                let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
-                if wanted && runs.is_none() {
-                    report.complete_survey(view::guest_down(&instance.name, &node)).await?;
-                }
-                if runs.is_some_and(|live| live.has_io_error()) {
-                    let text = format!(
-                        "is paused after an I/O error: its storage on node {node} is full or failing. It resumes by itself when \
-                         that is repaired"
-                    );
-                    report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
-                }
+            Some(Ok(facts)) if wanted && !facts.instances.iter().any(|live| Some(live.run) == instance.run) => {
+                report.complete_survey(view::guest_down(&instance.name, &node)).await?;
             }
             _ => {}
         }
@@ -80,72 +69,4 @@ fn expected_runs(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
         let standby = state.ft.standby(it.id).map(|session| (session.backup.node, session.id));
         it.run.map(|run| (it.primary, run)).into_iter().chain(coming).chain(ready).chain(standby)
     })
-}
-
-/// Verifies the replicas of mirrored disks.
-pub(super) async fn mirror_status(
-    report: &mut Report<'_>,
-    state: &State,
-    members: &[NodeId],
-    reports: &BTreeMap<NodeId, Result<Vec<ReplicaReport>, CallError>>,
-) -> Result<(), Halt> {
-    let here = |instance: &&Instance| {
-        instance.disk_template.is_mirrored()
-            && instance.provision == Provision::Ready
-            && members.contains(&instance.primary)
-            && !state.is_canary(instance.id)
-    };
-    for instance in state.instances.values().filter(here) {
-        for (index, disk) in instance.disks.iter().enumerate() {
-            for (rid, replica) in disk.mirror.iter().flat_map(|mirror| &mirror.replicas) {
-                if replica.deferred {
-                    let node = state.node_name(replica.node);
-                    let text = format!("disk/{index} on {node} is not created yet; see 'cardume status'");
-                    report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
-                    continue;
-                }
-                let Some(answer) = reports.get(&replica.node) else { continue };
-                let found = match answer {
-                    Ok(reports) => reports.iter().find(|it| it.disk == disk.id && it.replica == *rid),
-                    // An unreachable node has its own finding.
-                    Err(CallError::Unreachable(_)) => continue,
-                    Err(CallError::Deposed) => return Err(Halt::Interrupted),
-                    Err(CallError::Failed(_)) => None,
-                };
-                let node = state.node_name(replica.node);
-                for (text, warning) in replica_problems(index, &node, replica.member.is_some(), found) {
-                    let error = Problem::error("EINSTANCEFAULTYDISK", "instance", &instance.name, text);
-                    report.problem(&Problem { warning, ..error }).await?;
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Returns a replica's findings, each with whether it is only a warning.
-fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&ReplicaReport>) -> Vec<(String, bool)> {
-    let Some(report) = report else {
-        let text = format!("couldn't retrieve status for disk/{index} on {node}: no such replica is open there");
-        return vec![(text, false)];
-    };
-    if let Some(why) = &report.failed {
-        return vec![(format!("disk/{index} on {node} can't be used: {why}"), false)];
-    }
-    let mut problems = Vec::new();
-    if !in_sync {
-        // As in Ganeti, a running resync is only a warning.
-        let resyncing =
-            report.peers.iter().any(|peer| peer.connection == "SyncTarget" || peer.connection == "SyncSource");
-        let text = format!("disk/{index} on {node} is degraded; local disk state is '{}'", report.state.to_lowercase());
-        problems.push((text, resyncing));
-    }
-    // Only a primary needs its peers.
-    let served = report.peers.iter().filter(|_| report.role == "Primary");
-    for peer in served.filter(|peer| !["Connected", "SyncSource", "SyncTarget"].contains(&peer.connection.as_str())) {
-        let why = peer.refused.as_ref().map_or_else(String::new, |why| format!(": {why}"));
-        let text = format!("disk/{index} on {node} is not connected to {} ({}{why})", peer.node, peer.connection);
-        problems.push((text, false));
-    }
-    problems
 }

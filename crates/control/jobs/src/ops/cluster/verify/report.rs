@@ -36,8 +36,9 @@ impl<'a> Report<'a> {
 
     /// Runs the quick checks. An inspection does not, since its findings are added to theirs.
     pub async fn survey(&mut self) {
-        let (problems, state) = (self.world.problems().await, self.world.state());
+        let ((problems, detailed), state) = (self.world.survey().await, self.world.state());
         self.known = problems.iter().flat_map(|problem| view::findings(&state, problem)).collect();
+        self.known.extend(detailed.into_iter().map(|finding| (Section::of(&state, &finding), finding)));
     }
 
     /// Shows what the quick checks have found in a section.

@@ -2,7 +2,7 @@
 //!
 //! Nothing here decides whether there is a fault. The state only supplies the words that Ganeti has for it.
 
-use model::health::Problem;
+use model::health::{Problem, Severity};
 use model::{AdminState, Instance, Node, NodeId, Provision, State};
 use protocol::agent::Problem as Finding;
 use protocol::health::{Code, InVerify};
@@ -15,6 +15,21 @@ pub(super) enum Section {
     Nodes(NodeId),
     /// The instances of this node's group.
     Instances(NodeId),
+    /// The memory of this node's group, which a verification may skip.
+    SpareMemory(NodeId),
+}
+
+impl Section {
+    pub(super) fn of(state: &State, finding: &Finding) -> Self {
+        let node = || state.node_by_name(&finding.name).map(|(id, _)| id);
+        let section = match finding.kind.as_str() {
+            "node" if finding.code == "ENODEN1" => node().map(Self::SpareMemory),
+            "node" => node().map(Self::Nodes),
+            "instance" => state.instance_by_name(&finding.name).map(|instance| Self::Instances(instance.primary)),
+            _ => None,
+        };
+        section.unwrap_or(Self::Cluster)
+    }
 }
 
 /// Returns the findings that stand for a problem.
@@ -32,6 +47,11 @@ pub(super) fn findings(state: &State, problem: &Problem) -> Vec<(Section, Findin
         }
         Some(Code::NodeDown | Code::NodeMaintenance | Code::NodeRewound) => {
             all.extend(state.node_by_name(name).into_iter().flat_map(|(id, node)| of_absent_node(state, id, node)));
+        }
+        Some(Code::CertificateExpiring) => {
+            let warning = problem.severity != Severity::Critical;
+            let finding = Finding { warning, ..Finding::error("ECLUSTERCERT", "node", name, text) };
+            all.push((Section::of(state, &finding), finding));
         }
         Some(code) => {
             let instance = state.instance_by_name(name);
@@ -52,7 +72,9 @@ fn of_instance(state: &State, code: Code, instance: &Instance, text: String) -> 
             let node = state.nodes.get(&instance.primary).filter(|node| how_absent(node).is_none())?;
             Some(guest_down(name, &node.name))
         }
-        Code::ReplicasDiffer | Code::DiskDamaged => Some(Finding::error("EINSTANCEFAULTYDISK", "instance", name, text)),
+        Code::ReplicaDisconnected | Code::ReplicasDiffer | Code::DiskDamaged => {
+            Some(Finding::error("EINSTANCEFAULTYDISK", "instance", name, text))
+        }
         Code::FtUnprotected => Some(Finding::warning("EINSTANCENOCHECKPOINT", "instance", name, text)),
         _ => None,
     }
@@ -97,7 +119,6 @@ fn of_absent_node(state: &State, id: NodeId, node: &Node) -> Vec<(Section, Findi
 #[cfg(test)]
 mod tests {
     use model::Timestamp;
-    use model::health::Severity;
 
     use super::*;
 
@@ -116,7 +137,8 @@ mod tests {
             let (severity, since, text, advice) = (Severity::Warning, Timestamp(0), String::new(), String::new());
             let problem =
                 Problem { code: code.as_str().into(), severity, kind: code.kind(), name, since, text, advice };
-            assert_eq!(findings(&state, &problem).is_empty(), code.in_verify() == InVerify::OwnCode, "{code:?}");
+            let is_shown_otherwise = matches!(code.in_verify(), InVerify::OwnCode | InVerify::Detailed);
+            assert_eq!(findings(&state, &problem).is_empty(), is_shown_otherwise, "{code:?}");
         }
     }
 }
