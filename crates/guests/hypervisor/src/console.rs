@@ -17,6 +17,32 @@ pub(crate) const BACKLOG: usize = 16 * 1024;
 const MAX_LAG_CHUNKS: usize = 1024;
 /// Buffer size per client and direction, in bytes.
 const CLIENT_BUFFER_SIZE: usize = 64 * 1024;
+/// Bytes at the end of the output in which a [`Halt`] is looked for.
+const LAST_WORDS: usize = 512;
+
+/// What the end of a console's output shows of a guest that has given up. QEMU knows of neither: a panic is reported to
+/// it only once the guest has loaded the driver for that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Halt {
+    /// Linux has panicked, and does not reboot.
+    Panic,
+    /// The initramfs of Debian or Ubuntu has failed, and waits at its prompt.
+    RescueShell,
+}
+
+impl Halt {
+    /// Only the very end counts, so a guest that shows an old log, or has booted again, is not taken for halted.
+    fn at_end_of(output: &[u8]) -> Option<Self> {
+        let text = String::from_utf8_lossy(output);
+        // Busybox asks for the cursor's position after its prompt.
+        let last = text.trim_end_matches("\x1b[6n").trim_end().lines().next_back()?;
+        if last.contains("---[ end Kernel panic - not syncing") {
+            Some(Self::Panic)
+        } else {
+            (last == "(initramfs)").then_some(Self::RescueShell)
+        }
+    }
+}
 
 /// A client's connection to a serial console. Reading yields the recent and then the live output, and ends when the run
 /// ends. Writing sends input. Dropping it detaches.
@@ -62,6 +88,8 @@ pub(crate) struct Hub {
 #[derive(Debug)]
 struct Output {
     backlog: VecDeque<u8>,
+    /// Judged when output arrives, since it is asked for much more often.
+    halt: Option<Halt>,
     /// `None` once the console is closed.
     readers: Option<broadcast::Sender<Arc<[u8]>>>,
 }
@@ -72,6 +100,7 @@ impl Hub {
         let (input, typed) = mpsc::channel(16);
         let output = Mutex::new(Output {
             backlog: backlog.iter().copied().collect(),
+            halt: Halt::at_end_of(backlog),
             readers: Some(broadcast::channel(MAX_LAG_CHUNKS).0),
         });
         (Arc::new(Hub { output, input }), typed)
@@ -83,10 +112,20 @@ impl Hub {
         output.backlog.extend(bytes);
         let excess = output.backlog.len().saturating_sub(BACKLOG);
         output.backlog.drain(..excess);
+        let start = output.backlog.len().saturating_sub(LAST_WORDS);
+        output.halt = Halt::at_end_of(&Vec::from_iter(output.backlog.range(start..).copied()));
         if let Some(readers) = &output.readers {
             // Having no readers is not an error.
             let _ = readers.send(bytes.into());
         }
+    }
+
+    pub fn halt(&self) -> Option<Halt> {
+        self.output.lock().halt
+    }
+
+    pub fn forget_halt(&self) {
+        self.output.lock().halt = None;
     }
 
     /// Closes the console. Readers see end of file after the buffered output.
@@ -163,6 +202,23 @@ mod tests {
         hub.publish(b"two");
         assert_eq!(read(&mut early, 7).await, b"one two");
         assert_eq!(read(&mut late, 7).await, b"one two");
+    }
+
+    #[test]
+    fn a_guest_has_halted_while_its_output_ends_with_a_panic_or_a_rescue_shell() {
+        let (hub, _typed) = Hub::new(b"");
+        for (output, halt) in [
+            ("", None),
+            ("[    1.2] Kernel panic - not syncing: No working init found.\r\n", None),
+            ("[    1.3] ---[ end Kernel pa", None),
+            ("nic - not syncing: No working init found. ]---\r\n", Some(Halt::Panic)),
+            ("[    0.0] Linux version 6.12\r\n", None),
+            ("ALERT!  /dev/vda does not exist.\r\n\r\n(initramfs) \x1b[6n", Some(Halt::RescueShell)),
+            ("exit\r\nvm1 login: ", None),
+        ] {
+            hub.publish(output.as_bytes());
+            assert_eq!(hub.halt(), halt, "{output}");
+        }
     }
 
     #[tokio::test]

@@ -37,7 +37,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{broadcast, watch};
 
 pub use accel::{Accelerator, AcceleratorKind};
-pub use console::ConsoleStream;
+pub use console::{ConsoleStream, Halt};
 pub use error::{Error, GuestAgentError, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
 pub use firmware::{FirmwareState, HELPER_COMMAND, OWN_SECURE_BOOT_TEMPLATE, Ovmf, check_swtpm, run_helper, try_swtpm};

@@ -35,6 +35,9 @@ pub struct Running {
     /// Why the driver can neither examine nor control the VM, if so. [`Self::state`] is then the last that it knew.
     #[serde(skip)]
     pub unmanaged: Option<String>,
+    /// Set if the guest's serial console shows that it has given up, although its VM runs.
+    #[serde(skip)]
+    pub halt: Option<crate::Halt>,
 }
 
 /// The state of a run.

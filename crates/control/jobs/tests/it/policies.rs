@@ -1,4 +1,4 @@
-//! Instance policies and the N+1 memory check.
+//! Instance policies, and how a verification shows a lack of spare memory.
 
 use std::sync::Arc;
 

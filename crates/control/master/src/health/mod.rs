@@ -68,7 +68,7 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
     }
     if member.state().level < Level::START_TRIALS {
         network.fails_as_gateway = false;
-        (probes.asleep, probes.unmanaged, probes.daemon_crashes, storage.inodes) = Default::default();
+        (probes.asleep, probes.halted, probes.unmanaged, probes.daemon_crashes, storage.inodes) = Default::default();
     }
     // A store that went back in time has a problem of its own.
     let fault = member.log.watch_fault().borrow().clone().filter(|fault| *fault != consensus::StateFault::Rewound);

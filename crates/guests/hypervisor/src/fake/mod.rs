@@ -171,6 +171,7 @@ impl Fake {
             machine: MACHINE.into(),
             since: SystemTime::now(),
             unmanaged: None,
+            halt: None,
         };
         self.write(&running)?;
         guests.insert(spec.run.clone(), Guest::new(running.clone()));

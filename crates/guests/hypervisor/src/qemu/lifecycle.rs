@@ -213,6 +213,8 @@ impl Inner {
         let open = format!("look for process {} of instance {}", process.pid, record.instance);
         let Some(pidfd) = process.open().map_err(Error::io(open))? else { return Ok(None) };
         let log = launch::console_log(&self.config, &record.instance);
+        // The log is the instance's, and an earlier run's last words say nothing about this one.
+        let is_own = log.metadata().and_then(|metadata| metadata.modified()).is_ok_and(|at| at >= record.since);
         let backlog = logs::tail(&log, 0, BACKLOG as u64).unwrap_or_default();
         let log = StartLog::adopt(launch::qemu_log(&self.config, &record.instance), dir);
         let events = self.events.clone();
@@ -221,6 +223,9 @@ impl Inner {
         // resume.
         let is_stopped = process.is_stopped();
         let run = Run::connect(record, dir.clone(), process, pidfd, &backlog, log, events).await;
+        if let Some(hub) = run.console.as_ref().filter(|_| !is_own) {
+            hub.forget_halt();
+        }
         run.restore_files();
         if is_stopped {
             tracing::info!(instance = run.record.instance, "adopted a guest that is stopped by a signal");

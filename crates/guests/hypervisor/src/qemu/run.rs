@@ -255,6 +255,7 @@ impl Run {
             machine: self.record.machine.clone(),
             since: self.record.since,
             unmanaged: self.status.unmanaged(),
+            halt: self.console.as_ref().and_then(|hub| hub.halt()),
         }
     }
 

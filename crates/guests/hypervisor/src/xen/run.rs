@@ -177,6 +177,7 @@ impl Run {
             machine: self.record.machine.clone(),
             since: self.record.since,
             unmanaged: self.unmanaged.clone(),
+            halt: None,
         }
     }
 

@@ -58,6 +58,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let (name, node) = (&instance.name, found.state.node_name(instance.primary));
         health_check(found, instance);
         crash_dump(found, instance);
+        halted(found, instance);
         unplugged_usb(found, instance);
         unmanaged(found, instance);
         match state_of(found, instance) {
@@ -145,6 +146,18 @@ fn crash_dump(found: &mut Findings<'_>, instance: &Instance) {
             );
         }
         _ => {}
+    }
+}
+
+/// Nothing restarts such a guest: the same boot would fail again, and a console's text is weak evidence for a kill.
+fn halted(found: &mut Findings<'_>, instance: &Instance) {
+    let (name, Some(run)) = (&instance.name, instance.run) else { return };
+    let Some(facts) = found.survey.facts(instance.primary) else { return found.keep(Code::GuestHalted, name) };
+    if let Some(what) = facts.probes.halted.get(&run) {
+        let advice = format!(
+            "'cardume instance console {name}' shows why. Repair that, then run 'cardume instance reboot {name}'."
+        );
+        found.add(Code::GuestHalted, name, Critical, format!("{name} {what}."), advice);
     }
 }
 

@@ -142,6 +142,13 @@ impl Inspector {
                     }
                 };
                 probes.asleep.extend((vm.state == LiveState::Asleep).then_some(run));
+                probes.halted.extend(vm.halt.map(|halt| {
+                    let what = match halt {
+                        hypervisor::Halt::Panic => "has panicked",
+                        hypervisor::Halt::RescueShell => "has failed to boot, and waits in the shell of its initramfs",
+                    };
+                    (run, what.to_owned())
+                }));
                 probes.unmanaged.extend(vm.unmanaged.map(|why| (run, why)));
                 Some((run, state))
             }));

@@ -126,6 +126,8 @@ codes! {
     GuestUnexpected = "guest_unexpected", Node, OwnCode, [];
     /// A guest has panicked, and handles that itself.
     CrashDump = "crash_dump", Instance, Warning, [];
+    /// A guest's VM runs, but its console shows that it has panicked or failed to boot.
+    GuestHalted = "guest_halted", Instance, Warning, [];
     /// A guest that should run does not.
     GuestDown = "guest_down", Instance, Translated, [NodeRewound, NodeDown, NodeMaintenance, DiskMissing, StartFailing];
     /// A guest is paused, or has gone to sleep.
@@ -139,9 +141,9 @@ codes! {
     /// A guest's agent reports a full file system.
     GuestFsFull = "guest_fs_full", Instance, Warning, [];
     /// A guest fails its health check.
-    CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
+    CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, GuestHalted, IoStalled];
     /// A guest has stopped answering on its network.
-    GuestSilent = "guest_silent", Instance, Warning, [NetworkFailing, BridgeFailing, MacConflict, CrashDump, IoStalled];
+    GuestSilent = "guest_silent", Instance, Warning, [NetworkFailing, BridgeFailing, MacConflict, CrashDump, GuestHalted, IoStalled];
     /// Backends of a virtual service fail their health check.
     BackendDown = "backend_down", Cluster, Warning, [];
     /// A mirrored instance has only one usable copy.

@@ -99,6 +99,9 @@ pub struct Probes {
     /// The VMs that it can neither examine nor control, with the reason. Their state is [`GuestState::Unknown`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unmanaged: BTreeMap<RunId, String>,
+    /// The guests whose serial console shows that they have given up, each with a predicate such as "has panicked".
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub halted: BTreeMap<RunId, String>,
     /// The guests that have recently reported a panic which they handle themselves.
     pub crash_dumps: BTreeSet<RunId>,
     /// The USB devices that were unplugged since their guests started.

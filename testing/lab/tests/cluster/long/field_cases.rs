@@ -22,6 +22,19 @@ fn a_machine_with_the_mac_and_ip_address_of_a_guest_is_named() {
 }
 
 #[test]
+fn a_guest_that_panics_before_it_has_a_driver_to_say_so_is_named() {
+    let cluster = &formed(1, false);
+    // Without its initramfs, the kernel has no driver for its disk.
+    cluster.ok("node01", &format!("{ADD} -H kvm:initrd_path= --net 0:ip={VM1} -n node01 vm1"));
+    assert_eq!(wait_for_problem(cluster, "node01", "guest_halted").text, "vm1 has panicked.");
+    cluster.at("node01").kill_daemon().unwrap();
+    cluster.wait_for_master("node01");
+    wait_for_problem(cluster, "node01", "guest_halted");
+    cluster.ok("node01", "cardume instance shutdown --timeout=0 vm1");
+    wait_for_end(cluster, "node01", "guest_halted");
+}
+
+#[test]
 fn two_servers_with_one_mac_address_are_named() {
     let cluster = &form(up(2, true), &["--lease=10000"]);
     let mac_of = |node| cluster.ok(node, "cat /sys/class/net/br0/address");

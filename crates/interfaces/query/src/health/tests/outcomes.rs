@@ -112,6 +112,7 @@ fn each_result_of_a_probe_has_its_problem() {
         (|it| it.facts(2).probes.state_fault = Some("it differs".into()), "STATE_DIVERGED"),
         (|it| it.survey.undecided = [NodeId(2)].into(), "STATE_DIVERGED"),
         (|it| it.facts(1).probes.crash_dumps = it.vm1().run.into_iter().collect(), "crash_dump"),
+        (|it| it.facts(1).probes.halted = [(it.vm1().run.unwrap(), "has panicked".into())].into(), "GUEST_HALTED"),
         (|it| it.drives(&[]), ""),
         (|it| it.drives(&[false]), "drive_failing"),
         (|it| it.drives(&[false, true]), "DRIVE_FAILING DRIVE_FAULT drive_fault"),
