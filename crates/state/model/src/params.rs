@@ -174,7 +174,7 @@ pub const BACKEND: &[ParamDef] = &[
             DELETION_PROTECTION,
             Bool,
             "false",
-            "refuse to remove it or its disks, reinstall it or restore it in place",
+            "refuse to remove it or its disks, reinstall it, roll it back or restore it in place",
         )
     },
     def("ha_priority", Int, "5", "takeover order after a node failure: higher values first"),

@@ -16,7 +16,7 @@ fn protection(on: bool) -> Opcode {
 fn a_protected_instance_keeps_its_disks_until_the_protection_is_lifted() {
     let lab = Lab::new();
     with_target(&lab);
-    for op in [created_mirrored("vm1", false), protection(true), backup()] {
+    for op in [created_mirrored("vm1", false), protection(true), backup(), crate::snapshots::take()] {
         lab.run_to_success(op);
     }
     let before = lab.state().instances.clone();
@@ -24,6 +24,8 @@ fn a_protected_instance_keeps_its_disks_until_the_protection_is_lifted() {
     for op in [
         removal(),
         opcode("OP_INSTANCE_REINSTALL", json!({})),
+        crate::snapshots::roll_back(),
+        opcode("OP_INSTANCE_RECREATE_DISKS", json!({"nodes": ["node02", "node01"]})),
         opcode("OP_BACKUP_EXPORT", json!({"target_node": "node01", "remove_instance": true})),
         modification(json!({"disks": [["remove", 0, {}]], "beparams": {"deletion_protection": false}})),
         restore(json!({"replace": true})),

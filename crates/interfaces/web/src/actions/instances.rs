@@ -91,7 +91,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "instance-protect",
         label: "Protect from deletion",
-        effect: "Afterwards {name} cannot be removed, reinstalled or restored in place, and cannot lose a disk.",
+        effect: "Afterwards {name} cannot be removed, reinstalled, rolled back or restored in place, and cannot lose a disk.",
         fixed: &[fixed!(InstanceSetParams.beparams[DELETION_PROTECTION] = Some(ParamValue::Bool(true)))],
         arguments: "-B deletion_protection=yes {name}",
         ..MODIFY
@@ -99,7 +99,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "instance-unprotect",
         label: "Allow deletion",
-        effect: "Afterwards {name} can be removed, reinstalled or restored in place.",
+        effect: "Afterwards {name} can be removed, reinstalled, rolled back or restored in place.",
         fixed: &[fixed!(InstanceSetParams.beparams[DELETION_PROTECTION] = Some(ParamValue::Bool(false)))],
         arguments: "-B deletion_protection=no {name}",
         ..MODIFY

@@ -11,7 +11,7 @@ use protocol::{Failure, Opcode};
 use crate::context::Context;
 use crate::ops::wrong_state;
 
-/// Fails if an opcode would destroy the disks of a protected instance.
+/// Fails if an opcode would destroy the disks of a protected instance, or what was written to them.
 pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
     // An opcode with a step has passed this check, and must be allowed to finish.
     if ctx.with_op(|op| !op.steps.is_empty()) == Some(true) {
@@ -22,6 +22,9 @@ pub fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Failure> {
         Opcode::BackupExport(op) if op.remove_instance => (&op.instance_name, "be removed"),
         Opcode::InstanceReinstall(op) => (&op.instance_name, "be reinstalled"),
         Opcode::BackupRestore(op) if op.replace => (op.new_name.as_ref().unwrap_or(&op.instance_name), "be replaced"),
+        Opcode::SnapshotRollback(op) => (&op.instance_name, "be rolled back"),
+        // Without other nodes, only missing disks are replaced. With them, so are those on a node that is merely down.
+        Opcode::InstanceRecreateDisks(op) if !op.nodes.is_empty() => (&op.instance_name, "get empty disks elsewhere"),
         Opcode::BackupCancelRestore(op) => (&op.instance_name, "lose its restored disks"),
         Opcode::StandbyAdd(op) if op.replace => (&op.instance_name, "be overwritten"),
         Opcode::InstanceSetParams(op) if op.disks.iter().any(|disk| disk.action == ListAction::Remove) => {
