@@ -5,7 +5,7 @@ use protocol::wire::Resource;
 
 use crate::error::{Error, invalid_input};
 use crate::session::Session;
-use crate::{listing, usage};
+use crate::{confirm, listing, usage};
 
 /// The argument of a command that acts on instances.
 #[derive(Args)]
@@ -82,6 +82,11 @@ impl Instances {
     /// Whether the command line could mean more than one instance. The form of the output depends only on this.
     pub(crate) fn are_several(&self) -> bool {
         self.names.len() > 1 || !self.tag.is_empty()
+    }
+
+    /// Whether a command asks before it destroys data, although scripts may run it for one instance without `--force`.
+    pub(crate) fn need_consent(&self, session: &Session) -> bool {
+        self.are_several() || confirm::is_attended(session)
     }
 
     /// Runs `work` for one instance after another. One that fails does not stop the others, and the highest exit code

@@ -224,7 +224,7 @@ async fn export(session: &mut Session, args: ExportArgs) -> Result<u8, Error> {
         let mut job = args.job.clone();
         let question = args.op.remove_instance.then_some("This removes the instance after its export. Continue?");
         let op = BackupExport { instance_name, ..args.op.clone() };
-        if confirm::is_attended(session) {
+        if args.instances.need_consent(session) {
             confirm::loss(session, args.force, [Opcode::BackupExport(op.clone())], &mut job, question).await?;
         }
         let status = follow::one(session, op, &job).await?;

@@ -92,7 +92,7 @@ impl ModifyArgs {
         let removes_disk = change.disks.iter().any(|disk| disk.action == ListAction::Remove);
         let is_immediate = is_immediate(&change);
         let op = Box::new(change);
-        if removes_disk && confirm::is_attended(session) {
+        if removes_disk && self.instances.need_consent(session) {
             let question = "All data on the removed disks will be lost. Continue?";
             confirm::loss(session, force, [Opcode::InstanceSetParams(op.clone())], &mut job, Some(question)).await?;
         }

@@ -128,7 +128,7 @@ impl RecreateArgs {
                 nodes: self.node.iter().flat_map(|nodes| nodes.split(':')).map(str::to_owned).collect(),
             };
             let op = Opcode::InstanceRecreateDisks(op);
-            if confirm::is_attended(session) {
+            if self.instances.need_consent(session) {
                 let question = "The disks will be replaced by empty ones. Continue?";
                 confirm::loss(session, self.force, [op.clone()], &mut job, Some(question)).await?;
             }

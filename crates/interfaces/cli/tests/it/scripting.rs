@@ -3,6 +3,7 @@
 use clap::Command;
 use model::JobStatus;
 use protocol::Failure;
+use protocol::preview::Preview;
 use protocol::wire::Request;
 use serde_json::{Value, json};
 
@@ -162,4 +163,20 @@ fn a_wrong_name_among_several_changes_nothing() {
     let daemon = FakeDaemon::script(vec![Reply::Refused(Failure::unknown("Instance", "b"))]);
     assert_eq!(daemon.run(&["instance", "remove", "-f", "a", "b"]).code, 1);
     assert_eq!(daemon.requests().len(), 1);
+}
+
+#[test]
+fn a_script_destroys_nothing_by_tag_without_force() {
+    let mut preview = Preview::default();
+    preview.about("id-1", "Lost: disk 0.");
+    for line in [
+        "instance modify --tag class --disk 0:remove",
+        "instance recreate-disks --tag class",
+        "backup export --tag class -n node01 --remove-instance",
+    ] {
+        let daemon = FakeDaemon::script(vec![tagged(&[("a", "class")]), ok(&preview)]);
+        let done = daemon.run(&Vec::from_iter(line.split(' ')));
+        assert!(done.code == 13 && done.err.contains("Lost: disk 0."), "{line}: {done:?}");
+        assert!(!daemon.requests().iter().any(|request| matches!(request, Request::Submit(_))), "{line}");
+    }
 }
