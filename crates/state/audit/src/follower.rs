@@ -10,10 +10,14 @@ use model::history::{instance_of, node_of};
 use model::secret::Ciphertext;
 use model::{HistoryEvent, InstanceId, Job, JobId, JobStatus, Op, State, Timestamp};
 use protocol::audit::{CLUSTER, Kind, Outcome, Record, bounded, summary, visit_objects};
+use protocol::backups::short_id;
+use protocol::format::date_time_utc;
 use protocol::op::names::{Kind as NameKind, Meaning};
+use protocol::op::replies::RestoredBackup;
 use protocol::op::{Definition, OpId};
 use protocol::reason::Reason;
 use protocol::{Failure, Opcode};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::hash;
@@ -72,6 +76,7 @@ fn of_opcodes(state: &State, job: &Job, is_wanted: impl Fn(usize, &Op) -> bool) 
         if let Some(object) = record.objects.first().filter(|_| !action.ends_with(')')) {
             record.action = format!("{action}({})", object.name);
         }
+        record.action.extend(restored_backup(shown));
         let reason = Reason::trail(&op.input).into_iter().rfind(|reason| reason.0 == Reason::of_user("").0);
         record.reason = reason.map(|reason| bounded(&reason.1));
         (record.job, record.parameters) = (Some(job.id), parameters(&shown.input));
@@ -89,6 +94,16 @@ fn of_opcodes(state: &State, job: &Job, is_wanted: impl Fn(usize, &Op) -> bool) 
         }
     });
     records.collect()
+}
+
+/// Says which backup a restore has taken. Its parameters rarely do, and the job with its result is not kept for long.
+fn restored_backup(op: &Op) -> Option<String> {
+    if OpId::of(&op.input) != Some(OpId::BackupRestore) {
+        return None;
+    }
+    let backup = RestoredBackup::deserialize(&op.result).ok()?.backup;
+    let (id, time) = (short_id(&backup.id), date_time_utc(backup.time));
+    Some(bounded(&format!(": backup {id} of {} from {time}, made by {}", backup.instance, backup.cluster)))
 }
 
 /// Returns the instance that a name in an opcode means.
@@ -203,6 +218,22 @@ mod tests {
         let (state, mut follower) =
             with_job(&json!({"OP_ID": "OP_TAGS_SET", "kind": "instance", "name": "vm1", "tags": ["no-backup"]}));
         assert_eq!(follower.follow(&state)[0].action, "TAGS_SET(vm1)");
+    }
+
+    #[test]
+    fn a_restore_names_the_backup_that_it_has_chosen() {
+        let (state, _) = with_job(&json!({"OP_ID": "OP_BACKUP_RESTORE", "instance_name": "vm1", "target": "nas"}));
+        let mut job = Job::clone(state.jobs.get(&JobId(1)).unwrap());
+        let backup = json!({
+            "id": "3f2a9c1e".repeat(8), "instance": "vm1", "instance_id": INSTANCE, "cluster": "lost", "time": 0,
+            "schedule": null, "frozen": true, "disks": [],
+        });
+        for op in job.ops.iter_mut() {
+            (op.status, op.result) = (JobStatus::Success, json!({"instance_name": "vm1", "backup": backup}));
+        }
+        let time = date_time_utc(Timestamp(0));
+        let expected = format!("BACKUP_RESTORE(vm1): backup 3f2a9c1e of vm1 from {time}, made by lost");
+        assert_eq!(of_job(&state, &job)[0].action, expected);
     }
 
     #[test]

@@ -128,8 +128,11 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup,
     // The job for the site starts it, once it has overruled the mark of the lost cluster.
     if plan.instance.want == AdminState::Up && !(op.recovery && op.start_now) {
         let started = start(ctx, name).await.caught()?;
-        started
-            .map_err(|why| Failure::failed(format!("Instance '{name}' is restored, but not running: {}", why.text)))?;
+        // A failure has no result, so only its text can tell the audit trail which backup it was.
+        let backup = repository::describe(&plan.backup);
+        started.map_err(|why| {
+            Failure::failed(format!("Instance '{name}' is restored from {backup}, but not running: {}", why.text))
+        })?;
     }
     Ok(result)
 }
