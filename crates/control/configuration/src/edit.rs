@@ -17,7 +17,7 @@ use crate::values::{into_table, is_unset, items, merged};
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub enum Operation {
-    /// The opcodes of a change form one job, which follows the change's requests.
+    /// The opcodes of a change form as few jobs as hold them, which follow the change's requests.
     Job(Box<Opcode>),
     /// A request that sets a password has it in place of the hash, because hashing needs randomness.
     Request(Box<Request>),

@@ -6,8 +6,8 @@ use argon2::Argon2;
 use argon2::password_hash::PasswordHasher as _;
 use argon2::password_hash::phc::PasswordHash;
 use configuration::Operation;
-use model::limits::PASSWORD_LENGTH;
-use model::{Secret, State};
+use model::limits::{JOB_OPCODES, PASSWORD_LENGTH};
+use model::{JobId, JobStatus, Secret, State};
 use protocol::config::{ApplyConfigChange, PlanConfig};
 use protocol::handle::Answer;
 use protocol::reason::Reason;
@@ -39,26 +39,30 @@ pub(crate) async fn apply(control: &ControlPlane, request: ApplyConfigChange, us
                 Operation::Job(op) => ops.push(*op),
             }
         }
-        if !ops.is_empty() {
-            jobs::ops::check_submitted(&state, &ops)?;
-            requests.push(Request::Submit(Submit {
-                ops,
-                reason: vec![Reason::of_user("config apply")],
-                ..Submit::default()
-            }));
-        }
+        jobs::ops::check_submitted(&state, &ops)?;
+        // A project has an opcode for each of its instances.
+        requests.extend(ops.chunks(JOB_OPCODES.value).map(|ops| {
+            let reason = vec![Reason::of_user("config apply")];
+            Request::Submit(Submit { ops: ops.to_vec(), reason, ..Submit::default() })
+        }));
         // A later one must not be refused for its size when an earlier one has run.
         requests.iter().try_for_each(Request::check_limits)?;
         Ok(requests)
     };
-    for request in rpc::offload(prepare).await? {
+    // Each job needs the success of the one before it, so the client has to follow only the last.
+    let mut last: Option<JobId> = None;
+    for mut request in rpc::offload(prepare).await? {
+        if let Request::Submit(submit) = &mut request {
+            submit.depends.extend(last.map(|job| (job, vec![JobStatus::Success])));
+        }
         let is_job = matches!(request, Request::Submit(_) | Request::SetCertificate(_));
         let answer = as_master(control, request, user).await?;
         if is_job {
-            return Ok(answer);
+            last = serde_json::from_str(answer.get())
+                .map_err(|error| Failure::failed(format!("the job was queued, but got no number: {error}")))?;
         }
     }
-    ApplyConfigChange::answer(&None)
+    ApplyConfigChange::answer(&last)
 }
 
 fn with_hash(mut request: Request) -> Result<Request, Failure> {

@@ -213,6 +213,23 @@ mod long {
     }
 
     #[test]
+    fn a_project_gets_more_instances_than_a_job_has_opcodes() {
+        let cluster = formed(1, false);
+        let names = Vec::from_iter((0..=model::limits::JOB_OPCODES.value).map(|number| format!("vm{number}")));
+        let instance =
+            |name: &String| format!("instances.{name} = {{hypervisor = 'fake', disk_template = 'diskless'}}\n");
+        for part in names.chunks(25) {
+            write(&cluster, "/run/part.toml", &String::from_iter(part.iter().map(instance)));
+            cluster.ok("node01", "cardume config apply -f /run/part.toml");
+        }
+        let members = Vec::from_iter(names.iter().map(|name| format!("{{name = '{name}'}}"))).join(", ");
+        write(&cluster, "/run/class.toml", &format!("[projects.class]\nnetworks = []\ninstances = [{members}]\n"));
+        cluster.ok("node01", "cardume config apply -f /run/class.toml");
+        let export: Value = serde_json::from_str(&cluster.ok("node01", "cardume config export --json")).unwrap();
+        assert_eq!(export["projects"]["class"]["instances"].as_array().unwrap().len(), names.len());
+    }
+
+    #[test]
     fn the_manuals_file_is_applied_by_its_git_hook_and_its_play() {
         let cluster = formed(1, false);
         let sh =
