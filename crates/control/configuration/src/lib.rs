@@ -13,6 +13,7 @@ pub mod file;
 mod keys;
 mod kinds;
 mod plan;
+pub mod restore;
 mod secrets;
 pub mod text;
 mod values;
@@ -64,7 +65,7 @@ pub fn omit_instances(document: &mut Settings) {
 }
 
 /// Takes the keys that only root and owners may read out of a change, and returns their paths.
-pub fn withhold(change: &mut Change) -> Vec<Vec<String>> {
+pub(crate) fn withhold(change: &mut Change) -> Vec<Vec<String>> {
     let object = text::path(&change.kind, &change.name);
     let keys = kinds::find(&change.kind).into_iter().flat_map(|kind| kind.root_only.split_ascii_whitespace());
     let mut withheld = Vec::new();

@@ -276,7 +276,7 @@ fn invalid(change: &Change, fault: &Fault) -> Failure {
 }
 
 /// Returns the change's kind and the present settings of its object. Fails if these are not what the plan has seen.
-fn present(state: &State, change: &Change) -> Result<(&'static Kind, Value), Failure> {
+pub(crate) fn present(state: &State, change: &Change) -> Result<(&'static Kind, Value), Failure> {
     let kind = kinds::find(&change.kind).ok_or_else(|| Failure::unknown("Section", &change.kind))?;
     let from = change.after.get("renamed_from").and_then(Value::as_str).filter(|_| change.action == Action::Rename);
     let old = kind.object(state, from.unwrap_or(&change.name));

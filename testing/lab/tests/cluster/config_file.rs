@@ -192,6 +192,12 @@ fn restore_config_names_what_it_leaves_different_with_commands_that_work() {
     };
     let log = sh("cardume backup restore-config --target nas -f");
     assert!(log.contains("Restored: rule set \"closed\"") && log.contains("storage/hush"), "{log}");
+    // A dry run ends at its first addition, and has named by then what this caller would not get.
+    sh("cardume firewall remove closed");
+    let job = curl("adam", "-X POST -d '{}'", "backups/targets/nas/restore-config?dry-run=1");
+    sh(&format!("cardume job wait {}", job.trim()));
+    let dry = curl("adam", "", &format!("jobs/{}", job.trim()));
+    assert!(dry.contains("Would restore: rule set") && dry.contains("Not restored: users, alert targets"), "{dry}");
     let job = curl("adam", "-X POST -d '{}'", "backups/targets/nas/restore-config");
     sh(&format!("cardume job wait {}", job.trim()));
     let own = curl("adam", "", &format!("jobs/{}", job.trim()));

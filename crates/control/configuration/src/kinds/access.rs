@@ -15,9 +15,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{DEFAULTS, Given, Kind, instance_name};
+use super::{DEFAULTS, Given, Kind, Restoring, instance_name};
 use crate::edit::{Edit, fault, typed};
 use crate::keys::Key;
+use crate::restore::{accounts, records};
 use crate::values::{items, merged};
 
 pub(super) const ALERTS: Kind = Kind {
@@ -43,6 +44,8 @@ pub(super) const ALERTS: Kind = Kind {
         edit.request(RemoveAlertTarget { name: edit.name.into() });
         Ok(())
     }),
+    restoring: Restoring::Record(records::alert_target),
+    restoring_needs_trust: true,
     ..DEFAULTS
 };
 
@@ -85,6 +88,8 @@ pub(super) const USERS: Kind = Kind {
         edit.request(Request::ChangeUser { user: edit.name.into(), change: UserChange::Remove });
         Ok(())
     }),
+    restoring: Restoring::Record(accounts::user),
+    restoring_needs_trust: true,
     ..DEFAULTS
 };
 

@@ -10,9 +10,10 @@ use protocol::backups::{
 use protocol::config::{Effect, Fault};
 use serde_json::{Value, json};
 
-use super::{DEFAULTS, Given, Kind, Objects};
+use super::{DEFAULTS, Given, Kind, Objects, Restoring};
 use crate::edit::{Edit, fault, typed};
 use crate::keys::Key;
+use crate::restore::records;
 use crate::values::{is_unset, items, merged, only, tidy, without};
 
 pub(super) const TARGETS: Kind = Kind {
@@ -115,6 +116,7 @@ pub(super) const SCHEDULES: Kind = Kind {
         edit.request(RemoveSchedule { name: edit.name.into() });
         Ok(())
     }),
+    restoring: Restoring::Record(records::schedule),
     ..DEFAULTS
 };
 

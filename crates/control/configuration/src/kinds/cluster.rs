@@ -8,7 +8,7 @@ use protocol::op::{OpId, TagKind};
 use protocol::wire::{ExemptAfter, Request};
 use serde_json::{Value, json};
 
-use super::{DEFAULTS, Given, Kind, Objects, Renaming, single, tags_key, with};
+use super::{DEFAULTS, Given, Kind, Objects, Renaming, Restoring, single, tags_key, with};
 use crate::edit::{Edit, fault, typed};
 use crate::keys::{Key, check_parameters};
 use crate::values::{items, only, visit, without};
@@ -32,6 +32,11 @@ pub(super) const CLUSTER: Kind = Kind {
     export: export_cluster,
     normalise: normalise_cluster,
     operations: change_cluster,
+    restoring: Restoring::Unset(&[(
+        "hvparams beparams nicparams osparams os_hvp hidden_os blacklisted_os tags",
+        "the cluster's default parameters and tags",
+    )]),
+    restoring_needs_trust: true,
     ..DEFAULTS
 };
 
@@ -144,6 +149,10 @@ pub(super) const HA: Kind = Kind {
         Ok(())
     },
     operations: change_ha,
+    restoring: Restoring::Unset(&[
+        ("drill_interval_s", "the schedule of drills"),
+        ("balance_interval_s", "automatic balancing"),
+    ]),
     ..DEFAULTS
 };
 
@@ -297,5 +306,6 @@ pub(super) const RULES: Kind = Kind {
     },
     operations: |edit| edit.job(OpId::ClusterSetRule, &json!({"tag": edit.name}), &edit.new.clone()),
     remove: Some(|edit| edit.job(OpId::ClusterRemoveRule, &json!({"tag": edit.name}), &json!({}))),
+    restoring: Restoring::Missing,
     ..DEFAULTS
 };

@@ -21,6 +21,7 @@ use serde_json::Value;
 
 use crate::edit::Edit;
 use crate::keys::Key;
+use crate::restore::Source;
 use crate::values::tidy;
 
 /// An object comes after those that it can mention. A plan adds and modifies in this order, and removes in reverse.
@@ -89,6 +90,21 @@ pub(crate) struct Kind {
     /// Whether a removal precedes the additions, which may need what the object holds.
     pub is_removed_first: bool,
     pub renaming: Option<Renaming>,
+    pub restoring: Restoring,
+    /// Whether only root and owners may restore it, and only from a target that one of them has added.
+    pub restoring_needs_trust: bool,
+}
+
+/// Which changes `restore-config` makes. It names the others.
+#[derive(Clone, Copy)]
+pub(crate) enum Restoring {
+    Nothing,
+    /// It sets what is unset in each of these lists of keys, which has a description.
+    Unset(&'static [(&'static str, &'static str)]),
+    /// It adds the missing objects.
+    Missing,
+    /// Likewise, with what a document lacks: a UUID, credentials, or instances that are not restored yet.
+    Record(fn(Source<'_>, &str) -> Option<Vec<Command>>),
 }
 
 /// What a document says of an object.
@@ -126,6 +142,8 @@ const DEFAULTS: Kind = Kind {
     remove: None,
     is_removed_first: false,
     renaming: None,
+    restoring: Restoring::Nothing,
+    restoring_needs_trust: false,
 };
 
 pub(crate) fn find(name: &str) -> Option<&'static Kind> {

@@ -13,9 +13,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{DEFAULTS, Given, Kind, Renaming, instance_name, with};
+use super::{DEFAULTS, Given, Kind, Renaming, Restoring, instance_name, with};
 use crate::edit::{Edit, clearing, fault};
 use crate::keys::{Key, check_parameters};
+use crate::restore::records;
 use crate::values::{items, members, merged, only, tidy, without};
 
 /// The connection of a network to a node group. In a private network, it has only the group.
@@ -75,6 +76,7 @@ pub(super) const NETWORKS: Kind = Kind {
             edit.job(OpId::NetworkRename, &network, &json!({"new_name": edit.name}))
         },
     }),
+    restoring: Restoring::Record(records::network),
     ..DEFAULTS
 };
 
@@ -178,6 +180,7 @@ pub(super) const FIREWALL: Kind = Kind {
         edit.job(OpId::FirewallSetParams, &set, &settings)
     },
     remove: Some(|edit| edit.job(OpId::FirewallRemove, &json!({"set_name": edit.name}), &json!({"force": true}))),
+    restoring: Restoring::Missing,
     ..DEFAULTS
 };
 
@@ -203,6 +206,7 @@ pub(super) const SERVICES: Kind = Kind {
     remove: Some(|edit| edit.job(OpId::ServiceRemove, &json!({"service_name": edit.name}), &json!({}))),
     // Its successor may have its address.
     is_removed_first: true,
+    restoring: Restoring::Record(records::service),
     ..DEFAULTS
 };
 

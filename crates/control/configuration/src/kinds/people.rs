@@ -13,9 +13,10 @@ use protocol::wire::Request;
 use serde_json::{Value, json};
 
 use super::access::{Grant, export_grants, grant_changes, normalise_grants};
-use super::{DEFAULTS, Given, Kind};
+use super::{DEFAULTS, Given, Kind, Restoring};
 use crate::edit::{Edit, clearing, fault, typed};
 use crate::keys::Key;
+use crate::restore::accounts;
 use crate::values::items;
 
 pub(super) const DIRECTORIES: Kind = Kind {
@@ -47,6 +48,8 @@ pub(super) const DIRECTORIES: Kind = Kind {
         edit.request(RemoveDirectory { name: edit.name.into() });
         Ok(())
     }),
+    restoring: Restoring::Record(accounts::directory),
+    restoring_needs_trust: true,
     ..DEFAULTS
 };
 
@@ -105,6 +108,8 @@ pub(super) const USER_GROUPS: Kind = Kind {
         edit.request(RemoveUserGroup { name: edit.name.into() });
         Ok(())
     }),
+    restoring: Restoring::Record(accounts::group),
+    restoring_needs_trust: true,
     ..DEFAULTS
 };
 

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::instances::runs;
-use super::{DEFAULTS, Given, Kind, instance_name, with};
+use super::{DEFAULTS, Given, Kind, Restoring, instance_name, with};
 use crate::edit::{Edit, fault};
 use crate::keys::Key;
+use crate::restore::records;
 use crate::values::{items, lists, members, without};
 
 /// An instance of a project.
@@ -54,6 +55,8 @@ pub(super) const PROJECTS: Kind = Kind {
         // Its network and its rule set have sections of their own.
         edit.job(OpId::ProjectRemove, &json!({"project_name": edit.name}), &json!({"keep_network": true}))
     }),
+    restoring: Restoring::Record(records::project),
+    restoring_needs_trust: true,
     ..DEFAULTS
 };
 

@@ -4,6 +4,7 @@ mod completeness;
 mod files;
 mod people;
 mod plans;
+mod restores;
 
 use configuration::file::File;
 use model::testing::{INSTANCE, mirrored};

@@ -7,7 +7,6 @@
 //! Only a disk in the state can be mirrored, and a run owns all disks of its instance. So new mirrored disks belong to a
 //! *staging instance* while they are written, and the old ones, which may be lost, are never opened.
 
-pub mod accounts;
 pub mod config;
 pub(super) mod nodes;
 pub(super) mod plan;

@@ -1,27 +1,11 @@
-//! Brings back the projects of a lost site: each with the configuration, and each instance's place with that instance.
+//! Gives a restored instance of a lost site its place in its project.
 
-use model::project::{Assignment, Project, ProjectChange};
-use model::{Command, State};
+use model::Command;
+use model::project::{Assignment, ProjectChange};
 
 use super::plan::Plan;
 use crate::context::{Context, Halt};
 use crate::ops::backup::manifest::Manifest;
-
-/// Returns the command that adds a project as `then` has it. Its templates keep their UUIDs when they are restored.
-pub(super) fn record(state: &State, then: &State, name: &str) -> Option<Vec<Command>> {
-    let mut project = Project { has_ended: false, ..then.project(name)?.clone() };
-    for id in &mut project.networks {
-        let namesake = then.networks.get(id).and_then(|network| state.network_by_name(&network.name));
-        *id = namesake.map_or(*id, |(id, _)| id);
-    }
-    Some(vec![Command::Project(ProjectChange::Set { name: name.into(), project: Box::new(project), replaces: None })])
-}
-
-/// Leaves out the users and groups that have not been restored before it.
-pub(super) fn prepare(state: &State, project: &mut Project) {
-    project.members.retain(|user| state.accounts.users.contains_key(user));
-    project.groups.retain(|group| state.accounts.groups.contains_key(group));
-}
 
 /// Puts an instance of another cluster into the project that it had there, if this cluster has one of that name.
 ///

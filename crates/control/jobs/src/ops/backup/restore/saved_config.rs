@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use configuration::restore::adds_objects;
 use model::alert::{Target, TargetId};
 use model::backup::Schedule;
 use model::caller::ROOT;
@@ -11,21 +12,7 @@ use serde_json::{Value, json};
 
 use crate::ops::backup::manifest::ClusterConfig;
 
-/// The sections for whose objects a backup has the stored records, with their UUIDs and credentials.
-pub(super) const RECORDED: [&str; 10] = [
-    "networks",
-    "rules",
-    "firewall",
-    "services",
-    "backup_schedules",
-    "alerts",
-    "users",
-    "directories",
-    "user_groups",
-    "projects",
-];
-
-/// Returns the other sections, for a new backup to `target`.
+/// Returns the sections of which a new backup to `target` has no records.
 pub fn settings(state: &State, target: &str) -> Settings {
     if state.level < Level::CONFIG_FILES {
         return Settings::new();
@@ -34,7 +21,7 @@ pub fn settings(state: &State, target: &str) -> Settings {
     let state = State { instances: Default::default(), ..state.clone() };
     let is_trusted = state.backup_target(target).is_ok_and(|target| target.trusted);
     let mut document = configuration::export(&state, if is_trusted { ROOT } else { "" });
-    document.retain(|section, _| !RECORDED.contains(&section.as_str()) && section != "instances");
+    document.retain(|section, _| !adds_objects(section) && section != "instances");
     configuration::omit_instances(&mut document);
     document
 }
@@ -84,7 +71,7 @@ pub(super) fn records(state: &State, saved: &ClusterConfig, target: &str) -> Sta
 pub(super) fn document(then: &State, saved: &ClusterConfig, target: &str) -> Settings {
     let mut document = configuration::export(then, ROOT);
     document.remove("instances");
-    let further = saved.settings.iter().filter(|(section, _)| !RECORDED.contains(&section.as_str()));
+    let further = saved.settings.iter().filter(|(section, _)| !adds_objects(section));
     document.extend(further.map(|(section, objects)| (section.clone(), objects.clone())));
     if let Some(Value::Object(nodes)) = document.get_mut("nodes") {
         nodes.retain(|name, _| then.node_by_name(name).is_some());

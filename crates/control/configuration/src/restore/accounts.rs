@@ -1,10 +1,12 @@
 //! The commands that add a user, a directory or a group of users as a backup has it.
 
+use model::Command;
 use model::directory::{DirectoryChange, Person};
 use model::grant::{Grant, GrantChange};
-use model::user::{Accounts, User, UserChange, UserRole};
+use model::user::{User, UserChange, UserRole};
 use model::user_group::{GroupEdit, UserGroupChange};
-use model::{Command, Timestamp};
+
+use super::Source;
 
 fn granting(grant: &Grant) -> GrantChange {
     let Grant { token, target, permissions, expires } = grant.clone();
@@ -22,7 +24,8 @@ fn restrictions(user: &User) -> impl Iterator<Item = UserChange> {
 }
 
 /// Nobody becomes an owner, because whoever has the target's key can have written the backup.
-pub(super) fn user(then: &Accounts, name: &str, now: Timestamp, by: &str) -> Option<Vec<Command>> {
+pub(crate) fn user(Source { then, now, by, .. }: Source<'_>, name: &str) -> Option<Vec<Command>> {
+    let then = &*then.accounts;
     let user = then.users.get(name)?;
     let tokens = then.tokens.iter().filter(|(_, token)| token.user == name && !token.is_expired(now));
     let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
@@ -40,14 +43,15 @@ pub(super) fn user(then: &Accounts, name: &str, now: Timestamp, by: &str) -> Opt
 }
 
 /// It is not tried first, since its server may be among the instances that are still to be restored.
-pub(super) fn directory(then: &Accounts, name: &str, by: &str) -> Option<Vec<Command>> {
-    let change = DirectoryChange::Add(Box::new(then.directories.get(name)?.clone()));
+pub(crate) fn directory(Source { then, by, .. }: Source<'_>, name: &str) -> Option<Vec<Command>> {
+    let change = DirectoryChange::Add(Box::new(then.accounts.directories.get(name)?.clone()));
     Some(vec![Command::ChangeDirectory { directory: name.into(), change, by: by.into() }])
 }
 
 /// The members from directories come back with the group that gives them access, under their names and with their grants.
 /// Their tokens don't: those would work before the directory has said that their users still exist.
-pub(super) fn group(present: &Accounts, then: &Accounts, name: &str, by: &str) -> Option<Vec<Command>> {
+pub(crate) fn group(Source { state, then, by, .. }: Source<'_>, name: &str) -> Option<Vec<Command>> {
+    let (present, then) = (&*state.accounts, &*then.accounts);
     let group = then.groups.get(name)?;
     let command = |change| Command::ChangeUserGroup { group: name.into(), change, by: by.into() };
     let add_directory_groups = group.directory_groups.clone();
@@ -90,18 +94,21 @@ pub(super) fn group(present: &Accounts, then: &Accounts, name: &str, by: &str) -
 #[cfg(test)]
 mod tests {
     use model::testing::{mirrored, run};
+    use model::user::Accounts;
+    use model::{State, Timestamp};
     use serde_json::json;
 
-    use super::*;
+    use crate::restore::{self, Source, Work};
 
     #[test]
     fn a_restore_keeps_who_is_who_and_what_has_expired() {
         let external = json!({"directory": "school", "id": "1", "groups": ["3b"], "confirmed": 0});
-        let grant = json!({"target": {"tag": "class"}, "permissions": {"role": "read", "console": true}, "expires": 9});
+        let grant =
+            json!({"target": {"tag": "class"}, "permissions": {"role": "read", "console": true}, "expires": 9_000_000});
         let then: Accounts = serde_json::from_value(json!({
             "users": {
-                "ana": {"role": "read", "ctime": 0, "mtime": 0, "expires": 7},
-                "bia+2@school": {"role": "none", "ctime": 0, "mtime": 0, "expires": 8, "external": external},
+                "ana": {"role": "read", "ctime": 0, "mtime": 0, "expires": 7_000_000},
+                "bia+2@school": {"role": "none", "ctime": 0, "mtime": 0, "expires": 8_000_000, "external": external},
             },
             "tokens": {}, "grants": {"ana": [grant], "bia+2@school": [grant]},
             "groups": {"class": {"role": "read", "members": ["ana"], "directory_groups": ["school:3b"], "grants": [grant], "ctime": 0}},
@@ -111,12 +118,13 @@ mod tests {
         }))
         .unwrap();
         let mut state = mirrored("cc", 2);
-        let all = [
-            user(&then, "ana", Timestamp(0), "root"),
-            directory(&then, "school", "root"),
-            group(&state.accounts, &then, "class", "root"),
-        ];
-        all.into_iter().for_each(|commands| drop(run(&mut state, commands.unwrap()).unwrap()));
+        let backup = State { accounts: then.clone().into(), ..state.clone() };
+        let document = crate::export(&backup, "root");
+        for (_, change) in restore::compare(&state, "root", true, document).additions {
+            let source = Source { state: &state, then: &backup, now: Timestamp(0), by: "root" };
+            let Ok(Work::Entry(commands)) = restore::prepare(source, &change) else { panic!("{change:?}") };
+            run(&mut state, commands).unwrap();
+        }
         let restored = &state.accounts;
         assert_eq!(Vec::from_iter(restored.members_of("class")), ["ana", "bia+2@school"]);
         assert_eq!((&restored.grants, &restored.directories), (&then.grants, &then.directories));
