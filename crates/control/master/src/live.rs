@@ -49,7 +49,11 @@ pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: 
         live.images = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
     }
     if needs.snapshots && !state.snapshots.is_empty() {
-        let answers = ask_all(master_term, &nodes, calls::SnapshotUsage).await;
+        let answers = match list::sole_snapshot_owner(state, query).filter(|_| state.level >= model::Level::LARGE_DISKS)
+        {
+            Some(instance) => ask_all(master_term, &nodes, calls::SnapshotUsageOf { instance }).await,
+            None => ask_all(master_term, &nodes, calls::SnapshotUsage).await,
+        };
         live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
     }
     if needs.failed_replicas && !state.snapshots.is_empty() {

@@ -8,10 +8,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mirror::manager::views;
 use model::damage::Finding;
 use model::links::NodeNetwork;
 use model::snapshot::Purpose;
-use model::{Instance, InstanceId, NodeId, State};
+use model::{DiskId, Instance, InstanceId, NodeId, State};
 
 use crate::wire::Changes;
 
@@ -39,8 +40,7 @@ impl Sent {
         let mut instances = BTreeSet::new();
         for instance in state.instances.values().filter(|instance| has_replica_on(instance, node)) {
             instances.insert(instance.id);
-            // States share their unchanged instances.
-            if !self.state.instances.get(&instance.id).is_some_and(|old| std::ptr::eq(old, instance)) {
+            if !is_shared_with(&self.state, instance) {
                 changes.instances.push(instance.clone());
             }
         }
@@ -52,6 +52,11 @@ impl Sent {
     pub fn instances(&self) -> impl Iterator<Item = &Instance> {
         self.instances.iter().map(|id| &self.state.instances[id])
     }
+}
+
+/// States share their unchanged instances.
+fn is_shared_with(state: &State, instance: &Instance) -> bool {
+    state.instances.get(&instance.id).is_some_and(|other| std::ptr::eq(other, instance))
 }
 
 fn has_replica_on(instance: &Instance, node: NodeId) -> bool {
@@ -138,7 +143,7 @@ fn common_part(state: &State, node: NodeId) -> State {
     }
     // R5, J9 and J10 need to know who is accused. The samples are large, and only for backups.
     for (disk, finding) in &damage.findings {
-        if mirror::manager::views::find(state, *disk).is_some_and(|(_, mirror)| mirror.replica_on(node).is_some()) {
+        if views::find(state, *disk).is_some_and(|(_, mirror)| mirror.replica_on(node).is_some()) {
             Arc::make_mut(&mut common.damage).findings.insert(*disk, Finding { samples: None, ..finding.clone() });
         }
     }
@@ -181,6 +186,20 @@ impl Received {
         self.newest = self.newest.max(position);
         (position == self.newest).then(|| Arc::clone(&self.state))
     }
+}
+
+/// Returns the disks whose replicas on `node` a step between two excerpts can concern, or `None` for all.
+pub(crate) fn concerned_disks(old: &State, new: &State, node: NodeId) -> Option<BTreeSet<DiskId>> {
+    // Each start of a replica changes the counters, and nothing waits for them.
+    let common = |state: &State| {
+        let (instances, replica_starts, last_run) = Default::default();
+        // During a fallback, the resyncs of all instances share one rate.
+        (State { instances, replica_starts, last_run, ..state.clone() }, views::current_rates(state, node))
+    };
+    let changed = [(old, new), (new, old)]
+        .into_iter()
+        .flat_map(|(one, other)| one.instances.values().filter(|instance| !is_shared_with(other, instance)));
+    (common(old) == common(new)).then(|| changed.flat_map(|instance| &instance.disks).map(|disk| disk.id).collect())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The messages between the daemon and the disk process, one line of JSON each. During an upgrade the two are of
 //! different versions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -111,6 +111,7 @@ pub(crate) enum Call {
     SnapshotUsage { disk: DiskId },
     RollbackProgress { disk: DiskId },
     Status,
+    StatusOf { disks: BTreeSet<DiskId> },
     Stranded,
     FtBegin { session: RunId },
     FtWait { session: RunId },

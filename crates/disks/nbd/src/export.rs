@@ -123,6 +123,12 @@ impl ExportTable {
         self.exports.lock().remove(name).map(|export| Removed { export })
     }
 
+    /// Removes the exports with a matching name, like [`Self::remove`] with its result dropped.
+    pub fn remove_where(&self, matches: impl Fn(&str) -> bool) {
+        let removed = Vec::from_iter(self.exports.lock().extract_if(.., |name, _| matches(name)));
+        removed.into_iter().for_each(|(_, export)| drop(Removed { export }));
+    }
+
     /// Returns an export's client counts, or `None` if there is no such export.
     pub fn clients(&self, name: &str) -> Option<Clients> {
         self.find(name).map(|export| *export.clients.borrow())

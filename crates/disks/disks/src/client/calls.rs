@@ -1,6 +1,6 @@
 //! The calls that the daemon makes to the replica manager.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -55,6 +55,7 @@ impl DiskClient {
         SnapshotUsage: fn snapshot_usage(disk: DiskId) -> BTreeMap<SnapshotId, u64>;
         RollbackProgress: fn rollback_progress(disk: DiskId) -> Option<(u64, u64)>;
         Status: fn status() -> Vec<ReplicaStatus>;
+        StatusOf: fn status_of(disks: BTreeSet<DiskId>) -> Vec<ReplicaStatus>;
         Stranded: fn stranded() -> Vec<(RunId, Stranded)>;
     }
 

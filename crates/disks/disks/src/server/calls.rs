@@ -96,6 +96,7 @@ impl Server {
             Call::SnapshotUsage { disk } => reply(manager.snapshot_usage(disk).await),
             Call::RollbackProgress { disk } => reply(Ok(manager.rollback_progress(disk))),
             Call::Status => reply(Ok(manager.status().await)),
+            Call::StatusOf { disks } => reply(Ok(manager.status_of(&disks).await)),
             Call::Stranded => reply(Ok(manager.stranded().await)),
             Call::FtBegin { session } => sessions.begin(session).map(|()| Value::Null).map_err(Error::of),
             Call::FtWait { session } => reply(Ok(sessions.wait(session).await)),

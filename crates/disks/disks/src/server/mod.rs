@@ -165,7 +165,7 @@ impl Server {
                 flag.send_if_modified(|current| std::mem::replace(current, value) != value);
             }
             if let Some(state) = received.apply(update.state) {
-                self.authority.publish(state, update.drbd_secrets);
+                self.authority.publish(settings.node, state, update.drbd_secrets);
             }
             match self.started.get() {
                 None => match self.start(&settings).await {

@@ -440,7 +440,7 @@ impl Actor {
                 Effect::Open { conn, node, .. } => {
                     let port = self.link(conn);
                     let connector = self.context.connector.clone();
-                    let moved = connector.address_changed(node);
+                    let moved = connector.address_changed(node, self.context.authority.watch_disk(self.context.disk));
                     self.connections.spawn(port.connect_and_serve(async move { connector.connect(node).await }, moved));
                 }
                 Effect::Send(conn, frame) => {

@@ -24,6 +24,12 @@ pub trait Authority: Send + Sync + 'static {
     /// Returns a watch on the latest state that this node has applied.
     fn watch(&self) -> watch::Receiver<Arc<State>>;
 
+    /// Like [`Self::watch`], but it need not report a change that can't concern this disk's replica. Otherwise each
+    /// operation on one instance would wake all replicas of the node, many times.
+    fn watch_disk(&self, _disk: DiskId) -> watch::Receiver<Arc<State>> {
+        self.watch()
+    }
+
     /// Returns the shared secret of a kernel DRBD disk, or `None` if this node lacks the key that it is derived from.
     fn drbd_secret(&self, _state: &State, kernel: &KernelDrbd) -> Option<Uuid> {
         Some(kernel.secret)

@@ -46,8 +46,12 @@ impl Connector {
     }
 
     /// Resolves when a node is to be reached at another address than now, as at the start and end of a fallback.
-    pub(super) fn address_changed(&self, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
-        let (mut states, own) = (self.states.clone(), self.own);
+    pub(super) fn address_changed(
+        &self,
+        node: NodeId,
+        mut states: watch::Receiver<Arc<State>>,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let own = self.own;
         let address = states.borrow().replication_address(own, node);
         async move {
             let is_closed = states.wait_for(|state| state.replication_address(own, node) != address).await.is_err();

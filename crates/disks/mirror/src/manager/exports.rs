@@ -68,9 +68,7 @@ impl Exports {
     /// Removes all exports of a disk whose replica was closed. Hypervisors reconnect when it is back.
     pub fn withdraw(&self, disk: DiskId) {
         let prefix = format!("{disk}-");
-        for name in self.table.names().iter().filter(|name| name.starts_with(&prefix)) {
-            drop(self.table.remove(name));
-        }
+        self.table.remove_where(|name| name.starts_with(&prefix));
     }
 }
 

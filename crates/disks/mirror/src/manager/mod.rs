@@ -304,8 +304,18 @@ impl ReplicaManager {
 
     /// Returns the status of this node's replicas, sorted by disk.
     pub async fn status(&self) -> Vec<ReplicaStatus> {
+        self.status_where(|_| true).await
+    }
+
+    /// Like [`Self::status`], but wakes only the replicas of some disks.
+    pub async fn status_of(&self, disks: &BTreeSet<DiskId>) -> Vec<ReplicaStatus> {
+        self.status_where(|disk| disks.contains(disk)).await
+    }
+
+    async fn status_where(&self, is_wanted: impl Fn(&DiskId) -> bool) -> Vec<ReplicaStatus> {
         let state = self.state();
-        let slots = self.shared.slots.borrow().by_disk.clone();
+        let mut slots = self.shared.slots.borrow().by_disk.clone();
+        slots.retain(|disk, _| is_wanted(disk));
         let queries = slots.iter().map(|(disk, slot)| async {
             let (_, mirror) = views::find(&state, *disk)?;
             let report = match slot.current_driver() {
@@ -316,8 +326,8 @@ impl ReplicaManager {
             Some(ReplicaStatus::new(*disk, slot.replica, mirror, report.as_ref(), &slot.progress.borrow(), slowdown))
         });
         let mut all: Vec<ReplicaStatus> = futures::future::join_all(queries).await.into_iter().flatten().collect();
-        let kernels = self.drbd.all();
-        all.extend(kernels.iter().filter_map(|found| Some(found.status(views::find(&state, found.id())?.1))));
+        let kernels = self.drbd.all().into_iter().filter(|found| is_wanted(&found.id()));
+        all.extend(kernels.filter_map(|found| Some(found.status(views::find(&state, found.id())?.1))));
         all.sort_by_key(|status| status.disk);
         all
     }

@@ -97,7 +97,7 @@ impl ReplicaTask {
             thread = self.start_thread(&mut failures) => thread,
         };
         loop {
-            let mut states = self.shared.authority.watch();
+            let mut states = self.shared.authority.watch_disk(self.disk);
             let (driver, mut running, generation) = tokio::select! {
                 biased;
                 () = self.stopped() => return,

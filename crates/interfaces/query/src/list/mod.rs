@@ -199,6 +199,13 @@ pub fn instances_to_ask<'a>(state: &'a State, query: &Query) -> Vec<&'a Instance
     select("Instance", query.names.as_deref(), instance::all(state)).unwrap_or_default()
 }
 
+/// Returns the instance of a query's snapshots, if they all belong to one.
+pub fn sole_snapshot_owner(state: &State, query: &Query) -> Option<model::InstanceId> {
+    let chosen = select("Snapshot", query.names.as_deref(), snapshot::all(state)).ok()?;
+    let (first, _) = chosen.first()?;
+    chosen.iter().all(|(instance, _)| instance.id == first.id).then_some(first.id)
+}
+
 /// Returns the runs of those instances that are on `node`.
 pub fn runs_to_ask(instances: &[&Instance], node: NodeId) -> Vec<RunId> {
     instances.iter().filter(|instance| instance.primary == node).filter_map(|instance| instance.run).collect()

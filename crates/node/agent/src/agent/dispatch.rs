@@ -173,7 +173,8 @@ impl Agent {
                     storage::lvm::set_allocatable(&device, allocatable).await.map_err(to_failure)
                 },
                 RepairGroup { group } => storage::lvm::repair(&group).await.map_err(to_failure),
-                SnapshotUsage => self.disks.snapshot_usage().await,
+                SnapshotUsage => self.disks.snapshot_usage(None).await,
+                SnapshotUsageOf { instance } => self.disks.snapshot_usage(Some(instance)).await,
                 SnapshotSpace => self.disks.snapshot_space_mib(None).await,
                 MapSnapshot { snapshot, disk, range, changed } => {
                     self.disks.map_snapshot(snapshot, disk, range, changed).await

@@ -1,7 +1,7 @@
 //! Status reports of this node's replicas.
 
 use mirror::manager::{Delays, PeerStatus, ReplicaStatus};
-use model::{DiskId, State};
+use model::{DiskId, Level, State};
 use protocol::Failure;
 use protocol::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
 use protocol::health::{DiskDelays, HeldBackReplica};
@@ -13,7 +13,13 @@ impl Disks {
     /// Reports on the replicas of `disks`, or on all if it is empty.
     pub async fn replicas(&self, disks: &[DiskId]) -> Result<Vec<ReplicaReport>, Failure> {
         let manager = self.replica_manager()?;
-        let mut found = manager.status().await.map_err(to_failure)?;
+        // Before that level, the disk process may be of a release that lacks the narrower call.
+        let found = if disks.is_empty() || manager.state().level < Level::LARGE_DISKS {
+            manager.status().await
+        } else {
+            manager.status_of(disks.iter().copied().collect()).await
+        };
+        let mut found = found.map_err(to_failure)?;
         found.retain(|status| disks.is_empty() || disks.contains(&status.disk));
         let state = manager.state();
         Ok(found.into_iter().map(|status| report(&state, status)).collect())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::pool::Pool;
-use model::{DiskId, SnapshotId};
+use model::{DiskId, InstanceId, SnapshotId};
 use protocol::Failure;
 use protocol::agent::CaptureSource;
 
@@ -21,11 +21,12 @@ impl Disks {
     }
 
     /// See [`protocol::agent::Call::SnapshotUsage`].
-    pub(crate) async fn snapshot_usage(&self) -> Result<BTreeMap<SnapshotId, u64>, Failure> {
+    pub(crate) async fn snapshot_usage(&self, only: Option<InstanceId>) -> Result<BTreeMap<SnapshotId, u64>, Failure> {
         let manager = self.replica_manager()?;
         let (state, mut usage) = (manager.state(), BTreeMap::new());
         let holds_any = |mirror: &model::Mirror| mirror.cuts.keys().any(|id| mirror.holds(*id, manager.node()));
-        let disks = state.instances.values().flat_map(|instance| &instance.disks);
+        let instances = state.instances.values().filter(|instance| only.is_none_or(|only| instance.id == only));
+        let disks = instances.flat_map(|instance| &instance.disks);
         for disk in disks.filter(|disk| disk.mirror.as_ref().is_some_and(holds_any)) {
             for (snapshot, bytes) in manager.snapshot_usage(disk.id).await.map_err(to_failure)? {
                 *usage.entry(snapshot).or_default() += bytes;

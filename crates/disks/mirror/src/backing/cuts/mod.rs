@@ -378,8 +378,13 @@ impl Backing {
 
     /// Whether the file system of the cuts has less than its reserve free.
     pub async fn is_short_of_space(&self) -> Result<bool, BackingError> {
+        Ok(self.spare_space().await?.is_none())
+    }
+
+    /// Returns the free bytes beyond that reserve, or `None` if there is less than the reserve.
+    pub async fn spare_space(&self) -> Result<Option<u64>, BackingError> {
         let space = |pool: &Pool| Space::of(&std::fs::File::open(pool.cuts.meta_path())?);
-        self.pool.read("query the free space beside", space).await.map(|space| space.free < space.reserve)
+        self.pool.read("query the free space beside", space).await.map(|space| space.free.checked_sub(space.reserve))
     }
 }
 

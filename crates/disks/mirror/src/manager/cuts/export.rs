@@ -194,9 +194,7 @@ impl CutTask<'_> {
         let offer = |cut| SnapshotDevice::new(self.shared, self.drivers.clone(), self.disk, cut).offer(self.shared);
         let wanted: Vec<String> = held.filter(|cut| cut.has_data).map(offer).collect();
         let suffix = format!("-{}", self.disk);
-        for name in table.names().iter().filter(|name| name.ends_with(&suffix) && !wanted.contains(name)) {
-            drop(table.remove(name));
-        }
+        table.remove_where(|name| name.ends_with(&suffix) && !wanted.iter().any(|it| it == name));
     }
 }
 

@@ -65,7 +65,7 @@ impl CutTask<'_> {
         // The number of failed attempts for each cut, and the time of the next.
         let mut failures: BTreeMap<SnapshotId, (u32, Instant)> = BTreeMap::new();
         loop {
-            until(self.shared, |state| !self.missing(state).is_empty()).await;
+            until(self.shared, self.disk, |state| !self.missing(state).is_empty()).await;
             let known = self.missing(&self.shared.authority.watch().borrow());
             failures.retain(|id, _| known.iter().any(|it| it.id == *id));
             let Some(next) = known.iter().find(|it| failures.get(&it.id).is_none_or(|(_, at)| *at <= Instant::now()))

@@ -22,6 +22,7 @@ use model::snapshot::{CutEvent, CutReport, Keeps};
 use model::{Command, DiskId, Level, Mirror, ReplicaId, SnapshotId, State};
 pub use requests::Holders;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::{Shared, views};
 use crate::backing::{Backing, BackingError, CutState, NO_SPACE};
@@ -30,6 +31,10 @@ use crate::engine::Outcome;
 
 /// Interval at which a replica that has cuts checks them and the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest interval between two checks of the free space.
+const MAX_SPACE_INTERVAL: Duration = Duration::from_secs(10);
+/// The bytes a second with which a file system is assumed to fill at most.
+const MAX_FILL_RATE: u64 = 4 << 30;
 /// How much longer the pause after a reflink is than the reflink. A write waits for every replica, and they link at
 /// different times, so two that each took half of the time could hold the guest throughout.
 const REFLINK_PAUSE_FACTOR: u32 = 9;
@@ -67,9 +72,9 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until the state satisfies `is`.
-pub(super) async fn until(shared: &Shared, is: impl Fn(&State) -> bool) {
-    if shared.authority.watch().wait_for(|state| is(state)).await.is_err() {
+/// Waits until the state satisfies `is`, which may read no instance but that of `disk`.
+pub(super) async fn until(shared: &Shared, disk: DiskId, is: impl Fn(&State) -> bool) {
+    if shared.authority.watch_disk(disk).wait_for(|state| is(state)).await.is_err() {
         // The authority is gone, so the process is shutting down.
         std::future::pending().await
     }
@@ -92,7 +97,7 @@ impl CutTask<'_> {
     }
 
     async fn follow_state(&self) -> Infallible {
-        let mut had_cuts = false;
+        let (mut had_cuts, mut check_space_at) = (false, Instant::now());
         loop {
             let state = self.shared.authority.watch().borrow().clone();
             let (local, listed) = (self.backing.cuts(), self.mirror(&state).is_some_and(|it| !it.cuts.is_empty()));
@@ -102,11 +107,15 @@ impl CutTask<'_> {
             if std::mem::replace(&mut had_cuts, has_cuts) || has_cuts {
                 self.export(self.mirror(&state));
             }
-            if let Err(error) = self.reconcile(&state, &local).await {
+            let update = async {
+                self.reconcile(&state, &local).await?;
+                self.free_space(&state, &local, &mut check_space_at).await
+            };
+            if let Err(error) = update.await {
                 tracing::warn!(disk = %self.disk, error = %Chain(&error), "cannot update the snapshots of a replica");
             }
             tokio::select! {
-                () = until(self.shared, |now| !std::ptr::eq(now, &*state)) => {}
+                () = until(self.shared, self.disk, |now| !std::ptr::eq(now, &*state)) => {}
                 () = tokio::time::sleep(CHECK_INTERVAL), if has_cuts => {}
                 // A late cut of a snapshot that has been removed.
                 () = self.backing.cut_begun() => {}
@@ -135,26 +144,26 @@ impl CutTask<'_> {
         loop {
             let state = self.shared.authority.watch().borrow().clone();
             for id in self.held_cuts(&state, Keeps::Data) {
-                let mut started = tokio::time::Instant::now();
+                let mut started = Instant::now();
                 // After an error the cut is gone or the replica has failed, which others report.
                 while self.backing.reflink_cut(id).await.unwrap_or(false) {
                     tokio::time::sleep(started.elapsed() * REFLINK_PAUSE_FACTOR).await;
-                    started = tokio::time::Instant::now();
+                    started = Instant::now();
                 }
             }
-            until(self.shared, |now| !std::ptr::eq(now, &*state)).await;
+            until(self.shared, self.disk, |now| !std::ptr::eq(now, &*state)).await;
         }
     }
 
     /// Has the users' snapshots save their old data once for all (C20). A cut is complete before the state lists it.
     async fn keep_snapshot_log(&self) -> Infallible {
-        until(self.shared, |state| state.level >= Level::SNAPSHOT_LOG).await;
+        until(self.shared, self.disk, |state| state.level >= Level::SNAPSHOT_LOG).await;
         loop {
             let state = self.shared.authority.watch().borrow().clone();
             // An error has failed the replica, which others report.
             while self.backing.keep_snapshot_log().await.unwrap_or(false) {}
             tokio::select! {
-                () = until(self.shared, |now| !std::ptr::eq(now, &*state)) => {}
+                () = until(self.shared, self.disk, |now| !std::ptr::eq(now, &*state)) => {}
                 () = tokio::time::sleep(CHECK_INTERVAL), if self.backing.has_snapshot_log() => {}
             }
         }
@@ -180,7 +189,7 @@ impl CutTask<'_> {
                 }
             }
         }
-        self.free_space(known, local).await
+        Ok(())
     }
 
     fn actions(&self, state: &State, local: &LocalCuts) -> Vec<(SnapshotId, Action)> {
@@ -210,7 +219,10 @@ impl CutTask<'_> {
     }
 
     /// Gives up one cut while space is short: a temporary one first, and otherwise the largest (C3).
-    async fn free_space(&self, state: &State, local: &LocalCuts) -> Result<(), BackingError> {
+    async fn free_space(&self, state: &State, local: &LocalCuts, check_at: &mut Instant) -> Result<(), BackingError> {
+        if Instant::now() < *check_at {
+            return Ok(());
+        }
         let rollback = self.mirror(state).and_then(|mirror| mirror.rollback);
         // These may be the only intact copy (J10), so they are not given up ahead of need.
         let kept = state.damage.findings.get(&self.disk).into_iter().flat_map(|finding| &finding.kept);
@@ -220,7 +232,13 @@ impl CutTask<'_> {
             *state == CutState::Complete && *keeps != Keeps::Changes && !spared.contains(id)
         };
         let cuts: Vec<_> = local.iter().filter(|(id, cut)| has_data(id, cut)).collect();
-        if cuts.is_empty() || !self.backing.is_short_of_space().await.unwrap_or(false) {
+        if cuts.is_empty() {
+            return Ok(());
+        }
+        let Ok(spare) = self.backing.spare_space().await else { return Ok(()) };
+        if let Some(spare) = spare {
+            // Each check takes a thread, which hundreds of idle replicas must not need twice a second.
+            *check_at = Instant::now() + Duration::from_secs(spare / MAX_FILL_RATE).min(MAX_SPACE_INTERVAL);
             return Ok(());
         }
         if self.backing.is_freeing_space().await? {

@@ -56,7 +56,7 @@ impl CutTask<'_> {
                 }
             }
             if cuts.is_empty() {
-                until(self.shared, |state| !self.held_cuts(state, Keeps::TemporaryData).is_empty()).await;
+                until(self.shared, self.disk, |state| !self.held_cuts(state, Keeps::TemporaryData).is_empty()).await;
             }
             sleep(SEND_INTERVAL).await;
         }

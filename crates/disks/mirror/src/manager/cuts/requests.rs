@@ -182,7 +182,7 @@ impl ReplicaManager {
     /// Waits until a disk has no unfinished rollback.
     pub(in crate::manager) async fn rolled_back(&self, disk: DiskId, within: Duration) -> Result<()> {
         let is_done = |state: &State| views::find(state, disk).is_none_or(|(_, mirror)| mirror.rollback.is_none());
-        let done = tokio::time::timeout(within, super::until(&self.shared, is_done)).await;
+        let done = tokio::time::timeout(within, super::until(&self.shared, disk, is_done)).await;
         done.map_err(|_| ReplicaManagerError::TimedOut { disk, what: "rolled back to its snapshot", within, why: None })
     }
 }

@@ -49,7 +49,7 @@ impl CutTask<'_> {
 
     pub(super) async fn roll_back_when_due(&self) -> Infallible {
         loop {
-            until(self.shared, |state| self.due(state).is_some()).await;
+            until(self.shared, self.disk, |state| self.due(state).is_some()).await;
             // In a stale state, a rollback may be due that has finished, and after which the guest has written.
             let state = self.shared.authority.barrier().await;
             let Some((due, state)) = state.and_then(|state| Some((self.due(&state)?, state))) else {
@@ -67,7 +67,7 @@ impl CutTask<'_> {
                 std::future::pending().await
             };
             tokio::select! {
-                () = until(self.shared, |state| self.due(state) != Some(due)) => {}
+                () = until(self.shared, self.disk, |state| self.due(state) != Some(due)) => {}
                 () = work => {}
             }
             self.progress.send_modify(|progress| progress.rollback = None);

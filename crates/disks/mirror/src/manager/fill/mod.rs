@@ -86,12 +86,12 @@ pub(super) async fn run(shared: &Shared, disk: DiskId) -> Infallible {
     while views::find(&latest(), disk).is_none_or(|(_, mirror)| mirror.fill.is_some()) {
         let state = latest();
         let Some(role) = due(shared, &state, disk) else {
-            until(shared, |now| !std::ptr::eq(now, &*state)).await;
+            until(shared, disk, |now| !std::ptr::eq(now, &*state)).await;
             continue;
         };
         tokio::select! {
             biased;
-            () = until(shared, |state| due(shared, state, disk) != Some(role)) => {}
+            () = until(shared, disk, |state| due(shared, state, disk) != Some(role)) => {}
             never = fill(shared, disk, role) => match never {},
         }
     }

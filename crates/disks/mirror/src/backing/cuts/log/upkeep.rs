@@ -49,6 +49,13 @@ impl Upkeep {
         Ok(self.advance_checkpoint(cuts)? | self.advance_sweep(cuts)?)
     }
 
+    /// Whether a step would do nothing for the members. Does not block.
+    fn is_idle(&self, cuts: &Cuts) -> bool {
+        let end = cuts.log.state.lock().end.unwrap_or_default();
+        let is_current = |cut: &Arc<Cut>| cut.checkpoint().is_some_and(|own| own >= end);
+        self.checkpoint.is_none() && !self.is_freeing_space() && self.members.iter().all(is_current)
+    }
+
     fn is_freeing_space(&self) -> bool {
         self.is_sweep_due || self.checkpoint.is_some_and(|it| it.precedes_sweep) || self.sweep.is_some()
     }
@@ -130,7 +137,8 @@ impl Cuts {
 impl Backing {
     /// Does the next step of the snapshot log's work. Returns `false` if there is none. Needs feature level 10.
     pub async fn keep_snapshot_log(&self) -> Result<bool, BackingError> {
-        if !self.has_snapshot_log() && self.pool.cuts.log_candidates().is_empty() {
+        let cuts = &self.pool.cuts;
+        if cuts.log.upkeep.try_lock().is_some_and(|upkeep| upkeep.is_idle(cuts)) && cuts.log_candidates().is_empty() {
             return Ok(false);
         }
         self.pool.change("give up a snapshot of", |pool| pool.cuts.log.upkeep.lock().step(&pool.cuts)).await
