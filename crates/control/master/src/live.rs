@@ -48,16 +48,18 @@ pub(crate) async fn query_nodes(master_term: &MasterTerm, state: &State, query: 
         let answers = ask_all(master_term, &nodes, calls::Images).await;
         live.images = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
     }
+    let sole_owner =
+        (needs.snapshots || needs.failed_replicas).then(|| list::sole_snapshot_owner(state, query)).flatten();
     if needs.snapshots && !state.snapshots.is_empty() {
-        let answers = match list::sole_snapshot_owner(state, query).filter(|_| state.level >= model::Level::LARGE_DISKS)
-        {
-            Some(instance) => ask_all(master_term, &nodes, calls::SnapshotUsageOf { instance }).await,
+        let answers = match sole_owner.filter(|_| state.level >= model::Level::LARGE_DISKS) {
+            Some(instance) => ask_all(master_term, &nodes, calls::SnapshotUsageOf { instance: instance.id }).await,
             None => ask_all(master_term, &nodes, calls::SnapshotUsage).await,
         };
         live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
     }
     if needs.failed_replicas && !state.snapshots.is_empty() {
-        for (id, reports) in ask_all(master_term, &nodes, calls::Replicas { disks: Vec::new() }).await {
+        let disks = sole_owner.iter().flat_map(|instance| &instance.disks).map(|disk| disk.id).collect();
+        for (id, reports) in ask_all(master_term, &nodes, calls::Replicas { disks }).await {
             let failed = reports.into_iter().flatten().filter(|report| report.failed.is_some());
             live.failed_replicas.extend(failed.map(|report| (id, report.disk)));
         }

@@ -200,10 +200,10 @@ pub fn instances_to_ask<'a>(state: &'a State, query: &Query) -> Vec<&'a Instance
 }
 
 /// Returns the instance of a query's snapshots, if they all belong to one.
-pub fn sole_snapshot_owner(state: &State, query: &Query) -> Option<model::InstanceId> {
+pub fn sole_snapshot_owner<'a>(state: &'a State, query: &Query) -> Option<&'a Instance> {
     let chosen = select("Snapshot", query.names.as_deref(), snapshot::all(state)).ok()?;
-    let (first, _) = chosen.first()?;
-    chosen.iter().all(|(instance, _)| instance.id == first.id).then_some(first.id)
+    let (first, _) = *chosen.first()?;
+    chosen.iter().all(|(instance, _)| instance.id == first.id).then_some(first)
 }
 
 /// Returns the runs of those instances that are on `node`.
