@@ -137,6 +137,12 @@ impl Program {
         self
     }
 
+    /// Runs it as this user and group.
+    pub fn with_user(mut self, uid: u32, gid: u32) -> Self {
+        self.command.uid(uid).gid(gid);
+        self
+    }
+
     /// Gives it these bytes on its standard input. It need not read them.
     pub fn input(mut self, input: impl Into<Vec<u8>>) -> Self {
         self.command.stdin(Stdio::piped());

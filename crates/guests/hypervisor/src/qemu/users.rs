@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use program::{Limit, Program};
 
 use super::QemuConfig;
 use crate::error::{Error, Result};
@@ -19,6 +19,8 @@ use crate::machine::{MachineSpec, QemuUser};
 const OWN_RANGE: (u32, u32) = (1_900_000_000, 1_909_999_999);
 /// For a node in a container that has only 65,536 UIDs: between systemd's users of containers and its dynamic ones.
 const SMALL_RANGE: (u32, u32) = (60_706, 61_183);
+/// Timeout for trying an access, which never ends on a mount that hangs.
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Held from choosing a free UID until a process uses it.
 static RESERVATION: Mutex<()> = Mutex::new(());
@@ -37,14 +39,22 @@ impl SharedUser {
 
     /// Returns whether this user has the access that an option of `test` names, and a run with its own UID has not.
     pub fn is_needed(self, access: &str, path: &Path) -> bool {
-        !self.passes(local_range().0, access, path) && self.passes(self.uid, access, path)
+        self.try_access(local_range().0, access, path) == Some(false) && self.passes(self.uid, access, path)
     }
 
-    /// The access is tried, because ACLs and file servers decide too.
+    /// Returns whether a user is known to have the access.
     pub fn passes(self, uid: u32, access: &str, path: &Path) -> bool {
-        let mut command = Command::new("test");
-        command.arg(access).arg(path).uid(uid).gid(self.gid).stdin(Stdio::null());
-        command.status().is_ok_and(|status| status.success())
+        self.try_access(uid, access, path) == Some(true)
+    }
+
+    /// The access is tried, because ACLs and file servers decide too. `None` after a timeout, which is no reason to give a
+    /// run the shared UID.
+    fn try_access(self, uid: u32, access: &str, path: &Path) -> Option<bool> {
+        let test = Program::new("test", Limit::Total(ACCESS_TIMEOUT)).args([access]).args([path]);
+        match test.with_user(uid, self.gid).run_blocking() {
+            Err(program::Error::TimedOut(_)) => None,
+            outcome => Some(outcome.is_ok()),
+        }
     }
 }
 

@@ -44,15 +44,18 @@ mod attribute {
     pub const BACKEND: u16 = 10;
 }
 
+const MODPROBE_TIMEOUT: Duration = Duration::from_secs(30);
+
 fn family() -> io::Result<Family> {
     match Family::open("nbd") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // Devices are created on demand.
-            let loaded = std::process::Command::new("modprobe").args(["nbd", "nbds_max=0"]).status()?;
-            if loaded.success() {
-                Family::open("nbd")
-            } else {
-                Err(io::Error::other("cannot load the kernel module nbd"))
+            let modprobe = program::Program::new("modprobe", program::Limit::Total(MODPROBE_TIMEOUT));
+            match modprobe.args(["nbd", "nbds_max=0"]).run_blocking() {
+                Ok(_) => Family::open("nbd"),
+                Err(error) => {
+                    Err(io::Error::other(format!("cannot load the kernel module nbd with modprobe: {error}")))
+                }
             }
         }
         opened => opened,
