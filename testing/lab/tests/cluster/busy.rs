@@ -61,6 +61,23 @@ fn with_a_queued_job() -> (Cluster, String) {
 }
 
 #[test]
+fn a_daemon_that_keeps_crashing_is_reported_and_its_guest_stays() {
+    let cluster = formed(2, true);
+    add(&cluster, "vm1", 16);
+    cluster.ok("node01", "cardume instance startup vm1");
+    let node = cluster.at("node02");
+    for _ in 0..5 {
+        cluster.wait_for_stable_daemons();
+        let old = node.pid_of(&Part::Daemon).unwrap();
+        node.kill_part(&Part::Daemon).unwrap();
+        eventually("another daemon runs", || node.pid_of(&Part::Daemon).unwrap().is_some_and(|new| Some(new) != old));
+    }
+    let problem = crate::status::wait_for_problem(&cluster, "node01", "daemon_crashing");
+    assert!(problem.text.starts_with("The daemon of node02 has crashed 5 times"), "{problem:?}");
+    wait_for_guest(&cluster, "node02", "vm1");
+}
+
+#[test]
 fn a_queued_job_delays_no_restart() {
     let (cluster, delay) = with_a_queued_job();
     crash(&cluster, "node02");
