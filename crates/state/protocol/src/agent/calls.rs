@@ -671,7 +671,9 @@ node_rpcs! {
     SnapshotUsage,
     /// Like [`Call::SnapshotUsage`], for one instance.
     ["snapshot_usage_of", ReadOnly -> SnapshotUsage(std::collections::BTreeMap<model::SnapshotId, u64>), since: LARGE_DISKS]
-    SnapshotUsageOf { instance: model::InstanceId },
+    SnapshotUsageOf {
+        instance: model::InstanceId,
+    },
     /// Returns the MiB that snapshots may still take on this node before it gives one up.
     ["snapshot_space", ReadOnly -> Mib(u64)]
     SnapshotSpace,
