@@ -26,6 +26,7 @@ pub(crate) struct RunDir {
 }
 
 impl RunDir {
+    #[cfg(test)]
     pub fn at(path: PathBuf) -> RunDir {
         RunDir { path }
     }

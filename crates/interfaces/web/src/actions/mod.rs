@@ -129,6 +129,37 @@ mod tests {
         }
     }
 
+    /// The compiler checks only the options that derive from a parameter type.
+    #[test]
+    fn each_option_that_a_form_spells_is_one_of_its_command() {
+        let tools = BTreeMap::from_iter(cli::tools().filter_map(|(word, _)| Some((word, cli::definition(word)?))));
+        let mut unknown = Vec::new();
+        for action in all() {
+            let mut words = action.words().split(' ');
+            let mut command = &tools[words.next().unwrap()];
+            let mut options = Vec::from_iter(command.get_arguments());
+            for word in words {
+                command = command.find_subcommand(word).unwrap_or_else(|| panic!("{}: no '{word}'", action.id));
+                options.extend(command.get_arguments());
+            }
+            let mut known = Vec::new();
+            for option in options {
+                let longs = option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default());
+                known.extend(longs.map(|long| format!("--{long}")));
+                known.extend(option.get_short().map(|short| format!("-{short}")));
+            }
+            let parameters = action.fields.iter().flat_map(|field| field.derived.iter().chain([&field.parameter]));
+            let shown = parameters.filter(|_| action.arguments.contains("{options}"));
+            for text in shown.filter_map(|parameter| parameter.spelling).chain(action.arguments.split(' ')) {
+                let option = text.split([' ', '=']).next().unwrap();
+                if option.starts_with('-') && !option.contains('{') && !known.iter().any(|name| name == option) {
+                    unknown.push(format!("{}: {option}", action.id));
+                }
+            }
+        }
+        assert!(unknown.is_empty(), "{unknown:#?}");
+    }
+
     #[test]
     fn each_placeholder_is_a_field_and_each_parameter_has_a_place() {
         for action in all() {
