@@ -217,7 +217,7 @@ impl World for PreflightGate {
         &self,
         revision: Uuid,
         names: &std::collections::BTreeSet<String>,
-    ) -> Result<model::acme::Certificate, String> {
+    ) -> Result<model::certificate::Certificate, String> {
         match self.is_open().await {
             true => self.world.order_certificate(revision, names).await,
             // A closed gate refuses the record of this result too, which stops the operation.

@@ -143,7 +143,7 @@ pub trait World: Send + Sync + 'static {
         &self,
         _revision: Uuid,
         _names: &std::collections::BTreeSet<String>,
-    ) -> Result<model::acme::Certificate, String> {
+    ) -> Result<model::certificate::Certificate, String> {
         Err("no ACME server can be reached from here".into())
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use agent::{Member, Readers, now, to_failure};
 use futures::FutureExt as _;
-use model::acme::{AcmeChange, AcmeSettings, Certificate, Challenge};
+use model::certificate::{AcmeChange, AcmeSettings, Certificate, Challenge};
 use model::{Applied, Command, JobId, NewJob, Secret, State, SystemUser, Uuid};
 use protocol::agent::calls::AnswerChallenges;
 use protocol::op::{Nothing, system_job};
@@ -113,7 +113,7 @@ pub(crate) async fn order(term: &MasterTerm, revision: Uuid, names: &BTreeSet<St
 /// Returns a certificate with its names, which may be fewer than were wanted.
 async fn place_order(
     term: &MasterTerm,
-    stored: &model::acme::Acme,
+    stored: &model::certificate::Acme,
     account: &acme::Account,
     mut names: BTreeSet<String>,
 ) -> Result<(BTreeSet<String>, acme::Issued), Failure> {
@@ -139,7 +139,7 @@ async fn place_order(
 async fn sign_in(
     term: &MasterTerm,
     client: &acme::Client,
-    stored: &model::acme::Acme,
+    stored: &model::certificate::Acme,
 ) -> Result<acme::Account, Failure> {
     if let Some(credentials) = &stored.account
         && let Some(account) = client.sign_in(&term.member.decrypt(&credentials.0)?).await.map_err(to_failure)?

@@ -6,7 +6,7 @@ use hickory_proto::op::{Message, Query, ResponseCode, update_message};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
 use hickory_proto::rr::{Name, RData, RecordSet, RecordType, TSigner};
-use model::acme::{Challenge, DnsUpdate};
+use model::certificate::{Challenge, DnsUpdate};
 use program::{Limit, Program, SYSTEM_PATH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -12,7 +12,7 @@ mod transport;
 
 use data_encoding::BASE64URL_NOPAD;
 use instant_acme::{AccountBuilder, ExternalAccountKey, NewAccount};
-use model::acme::AcmeSettings;
+use model::certificate::AcmeSettings;
 use url::Url;
 
 use self::dns::Publisher;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Parser};
 use model::Secret;
-use model::acme::{AcmeSettings, Challenge, DEFAULT_ALGORITHM, DEFAULT_WAIT_S, DnsUpdate, ExternalAccount};
+use model::certificate::{AcmeSettings, Challenge, DEFAULT_ALGORITHM, DEFAULT_WAIT_S, DnsUpdate, ExternalAccount};
 use model::limits::TEXT_SIZE;
 use protocol::Opcode;
-use protocol::acme::CertificateReport;
+use protocol::certificate::CertificateReport;
 use protocol::format::date_time;
 use protocol::op::Nothing;
 use protocol::wire::requests;

@@ -52,7 +52,7 @@ pub enum Command {
     /// Changes the storage pools, or a disk's pool.
     Pool(crate::pool::PoolChange),
     /// Changes the settings of ACME, or records a result.
-    Acme(crate::acme::AcmeChange),
+    Acme(crate::certificate::AcmeChange),
     /// A server's report about Ceph's blocklist.
     Ceph(crate::ceph::Report),
     /// Lists an image in the library's catalogue.

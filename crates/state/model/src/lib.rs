@@ -8,7 +8,6 @@
 //!
 //! The rules for incarnations, node generations, owners and master terms are in the protocol, sections 2, 3 and 7 to 9.
 
-pub mod acme;
 mod addresses;
 mod admission;
 pub mod alert;
@@ -20,6 +19,7 @@ pub mod caller;
 pub mod capabilities;
 mod cause;
 pub mod ceph;
+pub mod certificate;
 pub mod clock;
 pub mod cloud_init;
 mod cluster;

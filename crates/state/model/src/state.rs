@@ -142,7 +142,7 @@ pub struct State {
     pub problems: SharedMap<crate::health::ProblemId, crate::health::Problem>,
     /// The certificate that is ordered by ACME.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acme: Option<Arc<crate::acme::Acme>>,
+    pub acme: Option<Arc<crate::certificate::Acme>>,
     /// The schedule and the results of drills.
     #[serde(default, skip_serializing_if = "crate::drill::Drills::is_unused")]
     pub drills: Arc<crate::drill::Drills>,

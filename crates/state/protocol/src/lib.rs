@@ -2,13 +2,13 @@
 //!
 //! The CLI and the daemon share these types. Nothing here does I/O.
 
-pub mod acme;
 pub mod agent;
 pub mod alerts;
 pub mod audit;
 pub mod backups;
 pub mod balance;
 pub mod boot_test;
+pub mod certificate;
 pub mod checklist;
 pub mod config;
 pub mod directories;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::acme::{AcmeSettings, Challenge, ExternalAccount};
+use model::certificate::{AcmeSettings, Challenge, ExternalAccount};
 use protocol::config::Fault;
 use protocol::wire::Request;
 use serde_json::{Value, json};

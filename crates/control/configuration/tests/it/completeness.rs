@@ -122,12 +122,12 @@ fn every_stored_field_is_exported_or_has_a_reason() {
             "instances=osparams_private systems=cluster.osparams_private_cluster",
             &[],
         ),
-        row::<model::acme::Acme>(
+        row::<model::certificate::Acme>(
             "",
             "",
             &[("settings", BELOW), ("revision certificate failure", RECORD), ("account", CREDENTIAL)],
         ),
-        row::<model::acme::AcmeSettings>(
+        row::<model::certificate::AcmeSettings>(
             "certificate",
             "directory accept_terms email ca domain names challenge external_account",
             &[],

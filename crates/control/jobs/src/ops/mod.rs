@@ -213,7 +213,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
             wants.extend(with_nodes(name, &[]));
         }
         Opcode::ImageInspect(_) | Opcode::ImagePlanImport(_) => {}
-        Opcode::InstanceTestBoot(op) => wants.extend(instance::test_boot::locks(op, state)),
+        Opcode::InstanceTestBoot(op) => wants.extend(instance::boot_test::locks(op, state)),
         Opcode::BackupVerifyBoot(op) => {
             wants.extend(with_nodes(&backup::verify_boot::temporary_name(&op.instance_name), &[]))
         }
@@ -430,7 +430,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupExport(op) => Box::pin(export::export(ctx, op)).await,
         Opcode::ImagePlanImport(op) => Box::pin(image::import::plan(ctx, op)).await,
         Opcode::ImageInspect(op) => Box::pin(image::guest::inspect(ctx, op)).await,
-        Opcode::InstanceTestBoot(op) => Box::pin(instance::test_boot::run(ctx, op)).await,
+        Opcode::InstanceTestBoot(op) => Box::pin(instance::boot_test::run(ctx, op)).await,
         Opcode::ImageAdd(op) => image::add(ctx, op).await,
         Opcode::ImageRemove(op) => image::remove(ctx, op).await,
         Opcode::BackupRemove(op) => export::remove(ctx, op).await,

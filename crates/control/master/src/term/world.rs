@@ -210,7 +210,7 @@ impl World for MasterTerm {
         &self,
         revision: Uuid,
         names: &std::collections::BTreeSet<String>,
-    ) -> Result<model::acme::Certificate, String> {
+    ) -> Result<model::certificate::Certificate, String> {
         crate::certificate::order(self, revision, names).await.map_err(|failure| failure.text)
     }
 

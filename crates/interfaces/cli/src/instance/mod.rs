@@ -2,6 +2,7 @@
 
 mod add;
 mod address;
+mod boot_test;
 mod cdrom;
 mod clone;
 mod cloud_init;
@@ -13,7 +14,6 @@ mod modify;
 mod moves;
 mod power;
 mod system;
-mod test_boot;
 mod top;
 mod uptime;
 
@@ -90,7 +90,7 @@ pub(crate) enum Command {
     Thaw(freeze::ThawArgs),
     /// Check that an instance boots, with a temporary clone that has no NICs
     #[command(after_help = "EXAMPLES\n  cardume instance test-boot vm1")]
-    TestBoot(test_boot::TestBootArgs),
+    TestBoot(boot_test::TestBootArgs),
     /// Open the serial console of an instance; ^] detaches
     #[command(after_help = "EXAMPLES\n  cardume instance console vm1\n  \
         printf 'root\\ndf\\n' | cardume instance console --exit-after-idle=2 vm1")]

@@ -1,10 +1,10 @@
 //! The certificate from ACME: its report, when the next is ordered, and the problem if that fails.
 
-use model::acme::{Acme, Certificate};
+use model::certificate::{Acme, Certificate};
 use model::health::Severity;
 use model::{JobStatus, NewJob, State, SystemUser, Timestamp};
 use protocol::Opcode;
-use protocol::acme::{CertificateInfo, CertificateReport};
+use protocol::certificate::{CertificateInfo, CertificateReport};
 use protocol::health::Code;
 use protocol::op::{Nothing, OpId, system_job};
 
@@ -87,7 +87,7 @@ fn problem(acme: &Acme, now: Timestamp) -> Option<(Severity, String)> {
 mod tests {
     use std::sync::Arc;
 
-    use model::acme::OrderFailure;
+    use model::certificate::OrderFailure;
     use model::testing::{mirrored, proposal};
     use model::{Command, Secret, Uuid};
     use serde_json::json;

@@ -1,6 +1,6 @@
 //! The certificate from ACME. Each kind of challenge has a form.
 
-use model::acme::{AcmeSettings, Challenge};
+use model::certificate::{AcmeSettings, Challenge};
 use protocol::op::OpId;
 use protocol::operation::Operation::{Job, Request};
 use protocol::wire::RequestId;

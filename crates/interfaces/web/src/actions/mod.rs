@@ -2,7 +2,6 @@
 
 mod account;
 mod alerts;
-mod availability;
 mod backups;
 mod certificate;
 mod cloud_init;
@@ -16,6 +15,7 @@ mod drives;
 mod firewall;
 pub mod granted;
 mod groups;
+mod ha;
 mod import;
 mod instance_storage;
 mod instances;
@@ -70,7 +70,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         groups::ALL,
         tags::ALL,
         settings::ALL,
-        availability::ALL,
+        ha::ALL,
         services::ALL,
         firewall::ALL,
         cluster::ALL,

@@ -1,7 +1,7 @@
 //! The certificate from ACME.
 
 use maud::html;
-use protocol::acme::CertificateReport;
+use protocol::certificate::CertificateReport;
 
 use crate::client::Error;
 use crate::forms::button;

@@ -7,11 +7,11 @@ macro_rules! reject {
     };
 }
 
-mod acme;
 mod alerts;
 mod availability;
 mod backups;
 mod ceph;
+mod certificate;
 mod cluster;
 mod damage;
 mod directories;

@@ -235,12 +235,12 @@ requests! {
          writes: false, destroys: false, secrets: None, paths: None, audit: ("drill list"), names: None,
          limits: Ok(())];
     /// Returns the settings of ACME, and the certificate that was obtained with them.
-    Certificate -> crate::acme::CertificateReport
+    Certificate -> crate::certificate::CertificateReport
         [role: Read, route: Get("/2/certificate"), command: "certificate info",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("certificate info"), names: None,
          limits: Ok(())];
     /// Replaces the settings of ACME, and returns the job that orders a certificate; an empty secret is kept.
-    SetCertificate(settings: Box<model::acme::AcmeSettings>) -> JobId
+    SetCertificate(settings: Box<model::certificate::AcmeSettings>) -> JobId
         [role: Root, route: Put("/2/certificate"), command: "certificate set", since: Some((Level::ACME, "ACME")),
          writes: true, destroys: false, secrets: Fields, paths: ByHandler,
          audit: ("certificate set ({})", settings.challenge.kind()), names: None, limits: Ok(())];

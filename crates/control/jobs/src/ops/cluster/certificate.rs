@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::Command;
-use model::acme::{AcmeChange, Challenge};
+use model::certificate::{AcmeChange, Challenge};
 use protocol::Failure;
 use protocol::agent::calls::AnswerChallenges;
 

@@ -1,6 +1,7 @@
 //! Starting, stopping, restarting and removing instances.
 
 mod addresses;
+pub mod boot_test;
 mod cdroms;
 pub(super) mod cloud_init;
 pub mod create;
@@ -27,7 +28,6 @@ pub mod restart;
 mod resume;
 pub mod saved;
 pub mod sectors;
-pub mod test_boot;
 mod unused;
 mod usb;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::acme::{Acme, AcmeChange, AcmeSettings, OrderFailure};
+use crate::certificate::{Acme, AcmeChange, AcmeSettings, OrderFailure};
 use crate::command::{Applied, Rejection};
 use crate::{State, Timestamp, Uuid};
 
@@ -53,8 +53,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::acme::Challenge;
     use crate::apply::testing::{cluster_of, run};
+    use crate::certificate::Challenge;
     use crate::{Command, NodeId, Secret};
 
     fn settings(directory: &str) -> AcmeSettings {

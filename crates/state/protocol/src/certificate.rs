@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::Timestamp;
-use model::acme::{AcmeSettings, OrderFailure};
+use model::certificate::{AcmeSettings, OrderFailure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
