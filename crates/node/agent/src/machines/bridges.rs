@@ -21,6 +21,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Bridges by name, each with the VLANs of its guests.
 type Bridges = BTreeMap<String, BTreeSet<u16>>;
 
+/// Interfaces by name, each with the firewall's table that drops its packets.
+type Dropped = BTreeMap<String, String>;
+
 /// Runs while this node is a member.
 pub(crate) async fn watch(member: &Member, probes: &SharedProbes) {
     loop {
@@ -30,7 +33,8 @@ pub(crate) async fn watch(member: &Member, probes: &SharedProbes) {
         {
             let mut probes = probes.lock();
             probes.bridges = probes.record("its bridges", bridges);
-            probes.firewall = probes.record("its firewall", firewall);
+            let (forwarded, dns) = probes.record("its firewall", firewall).unzip();
+            (probes.firewall, probes.dropped_dns) = (forwarded, dns.unwrap_or_default());
         }
         guard::next_tick(CHECK_INTERVAL).await;
     }
@@ -98,7 +102,8 @@ async fn states_of(used: &Bridges) -> Result<BTreeMap<String, BridgeState>, Stri
     Ok(states)
 }
 
-async fn dropped(bridges: &Bridges, mut filtered: BTreeSet<String>) -> Result<BTreeMap<String, String>, String> {
+/// Returns where the firewall drops forwarded packets, and where it drops the DNS queries of a private network.
+async fn dropped(bridges: &Bridges, mut filtered: BTreeSet<String>) -> Result<(Dropped, Dropped), String> {
     if sysctl::check_no_bridge_filtering().is_err() {
         filtered.extend(bridges.keys().cloned());
     }
