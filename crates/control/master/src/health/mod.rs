@@ -63,6 +63,7 @@ pub async fn own_facts(member: &Member, agent: &Agent, cache: &HealthCache) -> N
     let mut network = agent.networks.facts();
     if member.state().level < Level::INSPECTIONS {
         storage.disconnected.clear();
+        probes.dropped_dns.clear();
     } else {
         probes.is_api_certificate_first = member.certificates.is_api_first();
     }

@@ -38,7 +38,8 @@ pub(super) fn check(found: &mut Findings<'_>) {
         }
     }
     // Only a warning, because the rules are not evaluated.
-    for (_, name, dropped) in found.probed(Code::FirewallDropping, |probes| probes.firewall.as_ref()) {
+    let survey = found.survey;
+    for (id, name, dropped) in found.probed(Code::FirewallDropping, |probes| probes.firewall.as_ref()) {
         if let Some((interface, table)) = dropped.first_key_value() {
             let text = format!(
                 "The firewall of {name} drops forwarded packets in the table '{table}', which has no rule for {interface}."
@@ -46,6 +47,15 @@ pub(super) fn check(found: &mut Findings<'_>) {
             let advice = format!(
                 "Guests and services are probably unreachable there. Accept packets from and to {interface} in its forward chain."
             );
+            found.add(Code::FirewallDropping, name, Warning, text, advice);
+        } else if let Some((bridge, table)) =
+            survey.facts(id).and_then(|facts| facts.probes.dropped_dns.first_key_value())
+        {
+            let text = format!(
+                "The firewall of {name} drops DNS queries in the table '{table}', which has no rule for port 53 from {bridge}."
+            );
+            let advice = "Guests in private networks can't resolve names while it is their gateway. Accept UDP and TCP port \
+                          53 from 'cdbr*' in its input chain.";
             found.add(Code::FirewallDropping, name, Warning, text, advice);
         }
     }

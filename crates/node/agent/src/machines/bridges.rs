@@ -108,8 +108,11 @@ async fn dropped(bridges: &Bridges, mut filtered: BTreeSet<String>) -> Result<(D
         filtered.extend(bridges.keys().cloned());
     }
     if filtered.is_empty() {
-        return Ok(BTreeMap::new());
+        return Ok(Default::default());
     }
     let firewall = Firewall::read().await.map_err(|error| chain(&error))?;
-    Ok(filtered.iter().filter_map(|name| Some((name.clone(), firewall.dropping_table(name)?.to_owned()))).collect())
+    let forwarded = filtered.iter().filter_map(|name| Some((name.clone(), firewall.dropping_table(name)?.to_owned())));
+    let private = filtered.iter().filter(|name| Segment::of_bridge(name).is_some());
+    let dns = private.filter_map(|name| Some((name.clone(), firewall.dropping_dns(name)?.to_owned())));
+    Ok((forwarded.collect(), dns.collect()))
 }

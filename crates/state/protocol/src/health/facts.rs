@@ -56,6 +56,9 @@ pub struct Probes {
     pub bridges: Option<BTreeMap<String, BridgeState>>,
     /// The interfaces whose forwarded packets the host's firewall drops, each with the table that does so.
     pub firewall: Option<BTreeMap<String, String>>,
+    /// Likewise the bridges of private networks whose DNS queries it drops.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dropped_dns: BTreeMap<String, String>,
     /// The directories that Cardume writes to.
     pub mounts: Option<Vec<Mount>>,
     /// Those of them in which no file can be created now. A change calls for a start trial.

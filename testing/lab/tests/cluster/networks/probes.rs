@@ -75,7 +75,7 @@ fn a_firewall_that_blocks_a_port_is_named() {
     let vxlan = "node01 cannot reach UDP port 4789 of node02 at 10.1.0.6, for the private network backend";
     wait_for_text(cluster, "port_blocked", vxlan);
 
-    accept_only("node01", "th dport { 4789, 5080-5082 }");
+    accept_only("node01", "th dport { 53, 4789, 5080-5082 }");
     accept_only("node02", "th dport { 4789, 5081 }");
     wait_for_text(
         cluster,
@@ -90,7 +90,7 @@ fn a_firewall_that_blocks_a_port_is_named() {
     // The path passes small datagrams only.
     accept_only("node02", "udp dport 4789 ip length > 1000 drop; th dport { 4789, 5080-5082 }");
     wait_for_text(cluster, "port_blocked", vxlan);
-    accept_only("node02", "th dport { 4789, 5080-5082 }");
+    accept_only("node02", "th dport { 53, 4789, 5080-5082 }");
     wait_for_health(cluster, "node01");
 }
 

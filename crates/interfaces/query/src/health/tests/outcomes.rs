@@ -101,6 +101,14 @@ fn each_result_of_a_probe_has_its_problem() {
         (|it| it.bridges([Connected, Isolated]), "bridge_failing"),
         (|it| it.bridges([Connected, NoCarrier(vec!["eth1".into()])]), "bridge_failing"),
         (|it| it.facts(2).probes.firewall = Some([("br0".into(), "ip filter".into())].into()), "firewall_dropping"),
+        (
+            |it| {
+                let probes = &mut it.facts(2).probes;
+                (probes.firewall, probes.dropped_dns) =
+                    (Some(BTreeMap::new()), [("cdbr0001".into(), "ip site".into())].into());
+            },
+            "firewall_dropping",
+        ),
         (|it| _ = it.facts(2).probes.record::<()>("its replicas", Err("timeout".into())), "probe_failing"),
         (|it| _ = it.delay(1, 2000, 2000), ""),
         (|it| _ = it.delay(1, 5000, 0).delay(2, 0, 5000), "IO_STALLED slow_storage"),
