@@ -135,7 +135,7 @@ impl Networks {
     /// Records the outcome of one part's latest attempt, and returns whether it succeeded.
     pub(crate) fn record(&self, part: Part, outcome: Result<(), Failure>) -> bool {
         let Err(Failure { text, .. }) = outcome else {
-            self.errors.lock().remove(part);
+            self.errors.lock().remove(&part);
             return true;
         };
         if self.errors.lock().insert(part, text.clone()).as_ref() != Some(&text) {
