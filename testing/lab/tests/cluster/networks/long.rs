@@ -268,10 +268,12 @@ fn a_backend_behind_another_interface_is_reached_and_maintenance_moves_the_addre
 }
 
 #[test]
-fn the_gateways_leave_a_server_that_cannot_answer_dns() {
+fn the_gateways_leave_a_server_that_has_lost_its_default_route() {
     let cluster = &formed(2, true);
-    let _other = occupy(cluster, "node01", 53);
+    cluster.ok("node01", "ip route add default via 10.0.0.100");
     cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"));
+    eventually("node01 has the address", || floating(cluster, "node01").len() == 1);
+    cluster.ok("node01", "ip route del default");
     eventually("the address moves", || ["node01", "node02"].map(|node| floating(cluster, node).len()) == [0, 1]);
 }
 
