@@ -4,6 +4,10 @@
 //! already be stored and replicated. As a result, members need not agree on these limits, and a state that exceeds them
 //! still opens.
 
+use std::cell::RefCell;
+use std::sync::{Arc, Weak};
+
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::command::{Command, Proposal, Rejection};
@@ -157,11 +161,15 @@ impl Command {
 }
 
 impl State {
-    /// Returns the size of the state in bytes, without jobs and what the cluster records by itself. Sizes of unchanged
-    /// instances are cached.
+    /// Returns the size of the state in bytes, without jobs and what the cluster records by itself. The sizes of its
+    /// large parts are cached, because each proposal and each survey of the health asks.
     pub fn configuration_size(&self) -> usize {
+        thread_local! {
+            static FIREWALL: RefCell<LastSize<crate::firewall::Firewall>> = RefCell::default();
+            static ACCOUNTS: RefCell<LastSize<crate::user::Accounts>> = RefCell::default();
+        }
         let (instances, availability, cloud_init, jobs, history, events, problems) = Default::default();
-        let (snapshots, timelines, damage) = Default::default();
+        let (snapshots, timelines, damage, firewall, accounts) = Default::default();
         let rest = State {
             instances,
             availability,
@@ -173,9 +181,26 @@ impl State {
             snapshots,
             timelines,
             damage,
+            firewall,
+            accounts,
             ..self.clone()
         };
-        self.instances.size() + self.cloud_init.size() + self.snapshots.size() + json_size(&rest)
+        let shared = FIREWALL.with_borrow_mut(|last| last.size_of(&self.firewall))
+            + ACCOUNTS.with_borrow_mut(|last| last.size_of(&self.accounts));
+        self.instances.size() + self.cloud_init.size() + self.snapshots.size() + shared + json_size(&rest)
+    }
+}
+
+/// The size of a shared value's JSON. While the weak pointer exists, a change gives the value another address.
+#[derive(Default)]
+struct LastSize<T>(Weak<T>, usize);
+
+impl<T: Serialize> LastSize<T> {
+    fn size_of(&mut self, value: &Arc<T>) -> usize {
+        if self.0.as_ptr() != Arc::as_ptr(value) {
+            *self = Self(Arc::downgrade(value), json_size(&**value));
+        }
+        self.1
     }
 }
 
@@ -186,6 +211,14 @@ mod tests {
     use super::*;
     use crate::apply::testing::{INSTANCE, cluster_of, mirrored, proposal, run};
     use crate::{AdminState, FilterAction, InstanceChange, JobEnd, JobFilter, NodeId, Uuid};
+
+    #[test]
+    fn a_cached_size_follows_a_change_in_place() {
+        let (mut text, mut last) = (Arc::new("ab".to_owned()), LastSize::default());
+        assert_eq!([last.size_of(&text), last.size_of(&text)], [4, 4]);
+        Arc::make_mut(&mut text).push('c');
+        assert_eq!(last.size_of(&text), 5);
+    }
 
     fn check(state: &State, command: Command, pending: usize) -> Result<(), String> {
         let proposal = proposal(state, vec![command]);
