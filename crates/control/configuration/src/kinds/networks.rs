@@ -180,7 +180,7 @@ pub(super) const FIREWALL: Kind = Kind {
         edit.job(OpId::FirewallSetParams, &set, &settings)
     },
     remove: Some(|edit| edit.job(OpId::FirewallRemove, &json!({"set_name": edit.name}), &json!({"force": true}))),
-    restoring: Restoring::Missing,
+    restoring: Restoring::Record(records::rule_set),
     ..DEFAULTS
 };
 

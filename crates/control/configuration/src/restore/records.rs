@@ -3,6 +3,7 @@
 use model::Command;
 use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
+use model::firewall::FirewallChange;
 use model::network::NetworkChange;
 use model::project::{Project, ProjectChange};
 
@@ -16,6 +17,13 @@ pub(crate) fn network(Source { then, .. }: Source<'_>, name: &str) -> Option<Vec
         Command::AddNetwork { id, network: Box::new(network.clone()) },
         Command::ModifyNetwork { network: id, change },
     ])
+}
+
+/// Its rules may name instances, which are restored only afterwards.
+pub(crate) fn rule_set(Source { then, .. }: Source<'_>, name: &str) -> Option<Vec<Command>> {
+    let set = Box::new(then.firewall.sets.get(name)?.clone());
+    let (attach, detach) = Default::default();
+    Some(vec![Command::Firewall(FirewallChange::Set { name: name.into(), set, attach, detach })])
 }
 
 /// It keeps the UUIDs of its instances, which are restored only afterwards.

@@ -97,6 +97,19 @@ fn every_copy_of_an_instance_has_its_rule_sets() {
     assert_eq!(lab.state().firewall.sets, saved);
 }
 
+#[test]
+fn a_set_is_restored_before_the_instance_that_it_names() {
+    let lab = Lab::after(with_mirrored);
+    let run = |id, parameters| lab.run_to_success(op(id, parameters));
+    run("OP_FIREWALL_ADD", json!({"set_name": "www", "tags": ["web"], "rules": ["out allow any to instance:vm1"]}));
+    lab.run_to_success(backup());
+    let saved = lab.state().firewall.sets.clone();
+    run("OP_FIREWALL_REMOVE", json!({"set_name": "www"}));
+    lab.run_to_success(crate::operations::remove("vm1", false));
+    run("OP_BACKUP_RESTORE_CONFIG", json!({"target": "nas"}));
+    assert_eq!(lab.state().firewall.sets, saved);
+}
+
 fn rules_of(lab: &Lab) -> Vec<String> {
     lab.state().firewall.sets["own"].rules.iter().map(ToString::to_string).collect()
 }

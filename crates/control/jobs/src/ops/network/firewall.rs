@@ -33,6 +33,11 @@ pub async fn add(ctx: &Context, FirewallAdd { set_name, settings }: FirewallAdd)
     .await
 }
 
+/// Adds a set as a backup has it, whether or not the instances and networks in its rules exist.
+pub async fn restore(ctx: &Context, name: &str, change: FirewallChange) -> Result<(), Halt> {
+    execute(ctx, name, |_| Ok(change)).await
+}
+
 pub async fn set_params(ctx: &Context, op: FirewallSetParams) -> Result<(), Halt> {
     let name = &op.set_name;
     execute(ctx, name, |state| {

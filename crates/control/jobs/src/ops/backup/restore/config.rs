@@ -10,14 +10,14 @@ use configuration::restore::{self, Restoration, Source, Work, describe};
 use configuration::text;
 use model::{Command, State};
 use protocol::config::Change;
-use protocol::op::BackupRestoreConfig;
 use protocol::op::replies::{DifferentSetting, RestoredConfig};
+use protocol::op::{BackupRestoreConfig, OpId};
 
 use super::saved_config;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
-use crate::ops::network::preflight;
+use crate::ops::network::{firewall, preflight};
 
 /// Name of the step that records the descriptions of what was missing.
 const MISSING: &str = "missing";
@@ -120,6 +120,10 @@ async fn add(ctx: &Context, then: &State, what: &str, change: &Change) -> Result
             Ok(())
         }
         Work::Entry(mut commands) => {
+            if let [Command::Firewall(set)] = &commands[..] {
+                let part = ctx.within(&format!("{what}/{}", OpId::FirewallAdd.as_str()));
+                return firewall::restore(&part, &change.name, set.clone()).await;
+            }
             // The cluster that was backed up may still have a service's address, and these servers another MTU.
             for command in &mut commands {
                 match command {
