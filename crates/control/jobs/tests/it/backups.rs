@@ -413,6 +413,26 @@ fn a_service_is_restored_only_if_the_servers_can_provide_it() {
 }
 
 #[test]
+fn a_service_that_is_added_while_the_servers_are_asked_stays() {
+    let lab = Lab::after(with_mirrored);
+    let read = |id, it: Value| Opcode::read(id, it.as_object().unwrap().clone()).unwrap();
+    let add = |address| read("OP_SERVICE_ADD", json!({"service_name": "www", "address": address, "backends": "web"}));
+    for op in [add("10.0.0.80:80"), backup(), read("OP_SERVICE_REMOVE", json!({"service_name": "www"}))] {
+        lab.run_to_success(op);
+    }
+    lab.fault("CheckNetwork", 1, Fault::Gate);
+    let (job, master) = (lab.submit(op("OP_BACKUP_RESTORE_CONFIG", json!({}))), lab.become_master(1));
+    master.settle();
+    let added = lab.submit(add("10.0.0.81:81"));
+    master.settle();
+    lab.outcome(added).unwrap();
+    lab.open_gate();
+    master.settle();
+    assert_eq!(lab.outcome(job).unwrap()["skipped"], json!(["service \"www\""]));
+    assert_eq!(lab.state().services["www"].address.port(), 81);
+}
+
+#[test]
 fn a_restore_replaces_nothing_unasked_and_takes_the_last_backup_before_its_time() {
     let lab = Lab::after(backed_up);
     let first = outcome(&lab).success.unwrap();

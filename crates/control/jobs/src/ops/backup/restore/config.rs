@@ -111,8 +111,8 @@ async fn report(ctx: &Context, different: &[DifferentSetting]) -> Result<(), Hal
 }
 
 async fn add(ctx: &Context, then: &State, what: &str, change: &Change) -> Result<(), Halt> {
-    let work = restore::prepare(Source { state: &ctx.state(), then, now: ctx.now(), by: &ctx.user() }, change)?;
-    match work {
+    let prepare = || restore::prepare(Source { state: &ctx.state(), then, now: ctx.now(), by: &ctx.user() }, change);
+    match prepare()? {
         Work::Opcodes(opcodes) => {
             for opcode in opcodes {
                 crate::ops::dry_run::execute(ctx.within(&format!("{what}/{}", opcode.id())), opcode).await?;
@@ -134,6 +134,8 @@ async fn add(ctx: &Context, then: &State, what: &str, change: &Change) -> Result
                     _ => {}
                 }
             }
+            // The servers take a while to answer, and someone may have added the object meanwhile.
+            prepare()?;
             ctx.propose(commands).await.map(drop)
         }
     }
