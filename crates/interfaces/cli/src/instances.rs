@@ -5,7 +5,7 @@ use protocol::wire::Resource;
 
 use crate::error::{Error, invalid_input};
 use crate::session::Session;
-use crate::{confirm, listing, usage};
+use crate::{confirm, listing, scripting, usage};
 
 /// The argument of a command that acts on instances.
 #[derive(Args)]
@@ -118,6 +118,7 @@ impl Instances {
             session.warn(format_args!("{name}:"));
             session.report.collected = Some(Vec::new());
             let outcome = work(session, name.clone()).await;
+            let outcome = scripting::excuse_existing(session, outcome);
             let result = session.report.collected.take().and_then(|mut results| results.pop());
             results.insert(name, result.unwrap_or_default());
             highest = highest.max(match outcome {

@@ -27,6 +27,7 @@ pub struct Report {
     pub(crate) has_result: bool,
     /// While this is set, results are collected here instead of being printed.
     pub(crate) collected: Option<Vec<Value>>,
+    if_missing: bool,
     jobs: Vec<Value>,
     /// A job has failed before its last opcode, which is the one that the command is about.
     has_failed_early: bool,
@@ -84,26 +85,32 @@ pub(crate) async fn run(
         matches = below;
     }
     let is_set = |id| matches!(matches.try_get_one::<bool>(id), Ok(Some(true)));
-    session.report = Report { diverts_text: is_set(ADDED_JSON), ..Report::default() };
+    session.report = Report { diverts_text: is_set(ADDED_JSON), if_missing: is_set(IF_MISSING), ..Report::default() };
     session.wants_json = is_set(ADDED_JSON) || is_set(OWN_JSON);
-    let mut outcome = command(session).await;
-
-    let is_name_in_use = |failure: &&Failure| failure.cause.reason == Some(ErrorReason::NameInUse);
-    let exists = is_set(IF_MISSING)
-        && !session.report.has_failed_early
-        && outcome.as_ref().err().and_then(Error::failure).filter(is_name_in_use).is_some();
-    if exists {
-        session.warn("It exists already, and was not changed.");
-        outcome = Ok(0);
-    }
+    let outcome = command(session).await;
+    let outcome = excuse_existing(session, outcome);
     let has_jobs = session.report.diverts_text && (outcome.is_ok() || !session.report.jobs.is_empty());
-    if exists && session.wants_json {
-        session.json(&json!({ "exists": true }))?;
-    } else if has_jobs && !session.report.has_result {
+    if has_jobs && !session.report.has_result {
         let jobs = std::mem::take(&mut session.report.jobs);
         session.json(&json!({ "jobs": jobs }))?;
     }
     outcome
+}
+
+/// Under `--if-missing`, turns the refusal of a name that is in use into a success.
+pub(crate) fn excuse_existing(session: &mut Session, outcome: Result<u8, Error>) -> Result<u8, Error> {
+    let is_name_in_use = |failure: &&Failure| failure.cause.reason == Some(ErrorReason::NameInUse);
+    let exists = session.report.if_missing
+        && !session.report.has_failed_early
+        && outcome.as_ref().err().and_then(Error::failure).filter(is_name_in_use).is_some();
+    if !exists {
+        return outcome;
+    }
+    session.warn("It exists already, and was not changed.");
+    if session.wants_json {
+        session.json(&json!({ "exists": true }))?;
+    }
+    Ok(0)
 }
 
 /// Returns the line that ends the standard error of a failed command with `--json`.

@@ -127,6 +127,15 @@ fn a_tag_runs_the_command_for_each_instance_also_after_a_failure() {
 }
 
 #[test]
+fn if_missing_holds_for_each_instance_of_a_tag() {
+    let taken = || Reply::Refused(Failure::name_in_use("Taken"));
+    let daemon = FakeDaemon::script(vec![tagged(&[("a", "class"), ("c", "class")]), taken(), taken()]);
+    let done = daemon.run(&["snapshot", "create", "--if-missing", "--json", "--tag", "class", "monday"]);
+    assert_eq!(done.code, 0, "{done:?}");
+    assert_eq!(parsed(&done.out), json!({"a": {"exists": true}, "c": {"exists": true}}));
+}
+
+#[test]
 fn a_usage_repeats_only_the_arguments_that_can_be_repeated() {
     for (line, usage) in [
         ("instance add", "[INSTANCE]"),
