@@ -58,6 +58,8 @@ struct Status {
     /// This node's name.
     node: String,
     sends_to_syslog: bool,
+    /// Whether that has been set since the daemon started.
+    has_used_syslog: bool,
     write_failure: Option<String>,
     syslog_failure: Option<String>,
     writing_since: Option<Instant>,
@@ -103,6 +105,7 @@ impl Trail {
     pub fn configure(&self, node: String, sends_to_syslog: bool) {
         let mut status = self.status.lock();
         (status.node, status.sends_to_syslog) = (node, sends_to_syslog);
+        status.has_used_syslog |= sends_to_syslog;
         if !sends_to_syslog {
             status.syslog_failure = None;
         }
@@ -240,6 +243,11 @@ impl Trail {
         if sends_to_syslog && !news.is_empty() {
             let sent = syslog::send(&self.settings.syslog, &news);
             self.status.lock().syslog_failure = sent.err().map(|error| error.to_string());
+        }
+        // The job that switches syslog off ends after its change. Without its record, the copy would end unexplained.
+        news.retain(|record| record.parameters.as_deref().is_some_and(|words| words.contains("audit_syslog=false")));
+        if !sends_to_syslog && !news.is_empty() && self.status.lock().has_used_syslog {
+            drop(syslog::send(&self.settings.syslog, &news));
         }
         Ok(())
     }
@@ -433,5 +441,13 @@ mod tests {
         let json = line[..length].strip_prefix(b"<85>cardume-audit: ").unwrap();
         assert_eq!(serde_json::from_slice::<Record>(json).unwrap(), ended);
         assert!(syslog.recv(&mut line).is_err() && trail.syslog_failure().is_none());
+
+        trail.configure("node01".into(), false);
+        let last = Record { parameters: Some("audit_syslog=false".into()), ..done(ended.at.0 + 1, "root", "cluster") };
+        assert!(trail.add(vec![last.clone(), done(ended.at.0 + 2, "root", "later")]).await);
+        let length = syslog.recv(&mut line).unwrap();
+        let json = line[..length].strip_prefix(b"<85>cardume-audit: ").unwrap();
+        assert_eq!(serde_json::from_slice::<Record>(json).unwrap(), last);
+        syslog.recv(&mut line).unwrap_err();
     }
 }
