@@ -54,7 +54,13 @@ pub(crate) fn authorize_remote(request: &Request) -> Result<(), ErrorResponse> {
 
 /// Returns what the audit log may say about the failure of a request.
 pub(crate) fn audited_failure(secrets: RequestSecrets, failure: &Failure) -> &str {
-    if secrets == RequestSecrets::Fields { failure.code.map_or("failed", ErrorCode::word) } else { &failure.text }
+    if secrets != RequestSecrets::Fields {
+        &failure.text
+    } else if failure.cause.reason == Some(model::ErrorReason::NotGranted) {
+        "not_granted"
+    } else {
+        failure.code.map_or("failed", ErrorCode::word)
+    }
 }
 
 /// Deserializes the daemon's reply, as bytes in order to share the parsers of [`protocol::wire::ApiRequest`].
@@ -131,6 +137,7 @@ mod tests {
         ] {
             assert_eq!(audited_failure(request.secrets(), &failure), logged);
         }
+        assert_eq!(audited_failure(RequestSecrets::Fields, &Failure::not_granted("'sesame'")), "not_granted");
     }
 
     #[test]
