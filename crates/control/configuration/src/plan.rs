@@ -8,7 +8,7 @@ use model::caller::{has_root_rights, remote_user};
 use model::{Proposal, Secret, State, Timestamp};
 use protocol::config::{Action, ApplyConfigChange, Change, Fault, Plan, Settings};
 use protocol::op::Access;
-use protocol::{ErrorCode, Failure, Opcode};
+use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use crate::compare::{self, blank};
@@ -34,14 +34,14 @@ pub struct Planned {
     pub operations: Vec<Operation>,
 }
 
-/// Returns the changes that `caller` has to apply so that the cluster agrees with the document. `check` makes those of
-/// an opcode's own checks that don't depend on the earlier changes.
+/// Returns the changes that `caller` has to apply so that the cluster agrees with the document. `check` makes an
+/// operation's own checks. It gets the operations in their order, each with the state after the renames.
 pub fn plan(
     state: &State,
     caller: &str,
     now: Timestamp,
     document: &Settings,
-    check: impl Fn(&Opcode) -> Result<(), Failure>,
+    mut check: impl FnMut(&State, &Operation) -> Result<(), Failure>,
 ) -> Planned {
     let (Plan { changes, mut faults, warnings }, renamed) = compare_after_renames(state, caller, document);
     let mut present = BTreeMap::from_iter(KINDS.iter().map(|kind| (kind.name, kind.objects(&renamed))));
@@ -65,8 +65,9 @@ pub fn plan(
             .and_then(|()| edit(kind, state, now, &change, old, &BTreeMap::new()))
             .and_then(|edit| {
                 check_rights(&edit, caller)?;
-                let mut opcodes = edit.operations.iter().filter_map(Operation::opcode);
-                opcodes.try_for_each(&check).map_err(|failure| fault("", failure.text))?;
+                for operation in &edit.operations {
+                    check(&renamed, operation).map_err(|failure| located(kind, &change, failure))?;
+                }
                 Ok((references(kind, &edit), edit.effects, edit.operations))
             });
         match outcome {
@@ -174,6 +175,15 @@ fn rename(kind: &Kind, given: &BTreeMap<&str, &Value>, state: &mut State, plan: 
             Err(text) => plan.faults.push(within(kind, name, fault("", text))),
         }
     }
+}
+
+/// Blames an operation's refusal on the key of its parameter, or else on the only key that changes.
+fn located(kind: &Kind, change: &Change, failure: Failure) -> Fault {
+    let is_key = |place: &&str| kind.keys().iter().any(|key| place.split('/').next() == Some(key.name.as_str()));
+    // An opcode adds to a list that a file has as a whole.
+    let named = failure.cause.parameter.as_deref().map(|place| place.trim_start_matches("add_")).filter(is_key);
+    let only = change.after.keys().next().filter(|_| change.action == Action::Modify && change.after.len() == 1);
+    fault(named.or(only.map(String::as_str)).unwrap_or_default(), failure.text)
 }
 
 fn within(kind: &Kind, name: &str, fault: Fault) -> Fault {

@@ -236,3 +236,24 @@ fn the_plan_of_a_file_says_what_it_costs_and_has_the_faults_that_need_no_node() 
         assert_eq!(plan(document.clone()).faults.len(), 1, "{document}");
     }
 }
+
+#[test]
+fn a_plan_has_the_refusals_of_its_operations_after_its_earlier_changes() {
+    let lab = lab();
+    lab.run_to_success(keep_protection(true));
+    let term = lab.become_master(1);
+    let rules = json!({"www": {"rules": ["in allow tcp from instance:new", "in allow icmp from network:dmz"]}});
+    let network = |gateway: &str| json!({"dmz": {"network": "192.0.2.0/24", "gateway": gateway}});
+    let instance = json!({"new": {"disk_template": "drbd", "disks": [{"size": 128}]}});
+    for (document, keys) in [
+        (json!({"networks": network("198.51.100.1")}), "networks.dmz.gateway"),
+        (json!({"networks": network("192.0.2.1"), "firewall": rules}), "firewall.www.rules"),
+        (json!({"networks": network("192.0.2.1"), "firewall": rules, "instances": instance}), ""),
+        (json!({"instances": {"new": {"disk_template": "drbd"}}}), "instances.new.disks"),
+        (json!({"ha": {"armed": false}}), "ha.armed"),
+    ] {
+        let plan = jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap());
+        let found = Vec::from_iter(plan.faults.iter().map(|fault| fault.path.join(".")));
+        assert_eq!(found.join(" "), keys, "{:?}", plan.faults);
+    }
+}

@@ -113,22 +113,46 @@ pub async fn warn_of_differences(ctx: &Context, instance: InstanceId, sets: &Rul
 
 /// Returns the rules with the stored names of instances and networks. Only a rule of the `old` set may name a removed one.
 fn resolved(state: &State, old: &RuleSet, rules: &[Rule], parameter: &'static str) -> Result<Vec<Rule>, Failure> {
+    let rules = with_full_names(state, rules, parameter, |peer| old.names(peer))?;
+    for rule in rules.iter().filter(|rule| !old.rules.iter().any(|other| other.is_same_as(rule))) {
+        check_recognisable(state, rule).map_err(|why| wrong_state(why).at(parameter))?;
+    }
+    Ok(rules)
+}
+
+/// Refuses new rules for a set if they name something that neither exists nor is among the instances to be `created`.
+pub fn check_peers(
+    state: &State,
+    set: &str,
+    rules: Option<&[Rule]>,
+    created: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    let is_exempt = |peer: &Peer| {
+        state.firewall.sets.get(set).is_some_and(|old| old.names(peer))
+            || matches!(peer, Peer::Instance(name) if created.contains(name))
+    };
+    with_full_names(state, rules.unwrap_or_default(), "rules", is_exempt).map(drop)
+}
+
+fn with_full_names(
+    state: &State,
+    rules: &[Rule],
+    parameter: &'static str,
+    is_exempt: impl Fn(&Peer) -> bool,
+) -> Result<Vec<Rule>, Failure> {
     let (instances, networks, mut rules) = (state.instance_names(), state.network_names(), rules.to_vec());
     for rule in &mut rules {
         for peer in rule.peers_mut() {
-            let (is_old, known, name) = match (old.names(peer), peer) {
-                (is_old, Peer::Instance(name)) => (is_old, &instances, name),
-                (is_old, Peer::Network(name)) => (is_old, &networks, name),
+            let (stays, known, name) = match (is_exempt(&*peer), peer) {
+                (stays, Peer::Instance(name)) => (stays, &instances, name),
+                (stays, Peer::Network(name)) => (stays, &networks, name),
                 (_, Peer::Addresses(_) | Peer::Tag(_)) => continue,
             };
-            if !is_old {
+            if !stays {
                 *name = known.find(name).at(parameter)?.to_owned();
             }
         }
         rule.check_readable().map_err(|why| wrong_input(format!("With its full names, {why}")).at(parameter))?;
-        if !old.rules.iter().any(|other| other.is_same_as(rule)) {
-            check_recognisable(state, rule).map_err(|why| wrong_state(why).at(parameter))?;
-        }
     }
     Ok(rules)
 }

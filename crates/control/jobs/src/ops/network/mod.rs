@@ -16,7 +16,7 @@ use protocol::{Failure, FailureExt};
 use self::preflight::check_servers;
 use crate::context::{Context, Halt};
 use crate::ops::group::{check_group_name, find_group};
-use crate::ops::{preview_command, wrong_input, wrong_state};
+use crate::ops::{after_commands, wrong_input, wrong_state};
 
 pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
     state.network_by_name(name).map(|(id, _)| id).ok_or_else(|| state.network_names().unknown(name).into())
@@ -38,42 +38,7 @@ fn own_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
 pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<(), Halt> {
     let (id, network) = ctx
         .step("check", || async {
-            check_group_name(&op.network_name).at("network_name")?;
-            let state = ctx.state();
-            if state.network_by_name(&op.network_name).is_some() {
-                let text = format!("Network '{}' is already in the cluster", op.network_name);
-                return Err(Failure::name_in_use(text).at("network_name").into());
-            }
-            let mut reserved = op.add_reserved_ips.clone().unwrap_or_default();
-            if let Some(subnet) = op.network.filter(|_| op.conflicts_check) {
-                reserved.extend(own_addresses(&state).into_iter().filter(|it| subnet.offset_of(*it).is_some()));
-            }
-            let settings = NetworkSettings {
-                gateway: op.gateway.or(op.network.filter(|_| op.private).map(|subnet| subnet.address(1))),
-                // The servers determine the MTU, below.
-                private: op.private.then(|| Overlay { id: ctx.new_uuid().as_u128() as u16, mtu: 0 }),
-                dhcp: op.dhcp.unwrap_or(op.private),
-                nameservers: op.nameservers.clone().unwrap_or_default(),
-                network6: op.network6.as_deref().map(parse_subnet6).transpose().map_err(wrong_input)?,
-                gateway6: op.gateway6,
-                mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
-                reserved,
-            };
-            if settings.gateway6.is_some() && settings.network6.is_none() {
-                return Err(wrong_input("An IPv6 gateway needs an IPv6 network").into());
-            }
-            let mut network = Network {
-                name: op.network_name.clone(),
-                subnet: op.network,
-                settings,
-                groups: Default::default(),
-                ctime: Timestamp(0),
-                mtime: Timestamp(0),
-                serial_no: 0,
-                tags: op.tags.clone(),
-            };
-            let id = NetworkId(ctx.new_uuid());
-            check_new(ctx, &state, id, network.clone())?;
+            let (id, mut network) = planned(&ctx.state(), ctx.now(), &op, || ctx.new_uuid())?;
             preflight::prepare_network(ctx, &mut network).await?;
             Ok((id, network))
         })
@@ -88,16 +53,61 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<(), Halt> {
     Ok(())
 }
 
+/// Returns the network to add, after the checks that need no server.
+pub fn planned(
+    state: &State,
+    now: Timestamp,
+    op: &NetworkAdd,
+    new_uuid: impl Fn() -> model::Uuid,
+) -> Result<(NetworkId, Network), Failure> {
+    check_group_name(&op.network_name).at("network_name")?;
+    if state.network_by_name(&op.network_name).is_some() {
+        let text = format!("Network '{}' is already in the cluster", op.network_name);
+        return Err(Failure::name_in_use(text).at("network_name"));
+    }
+    let mut reserved = op.add_reserved_ips.clone().unwrap_or_default();
+    if let Some(subnet) = op.network.filter(|_| op.conflicts_check) {
+        reserved.extend(own_addresses(state).into_iter().filter(|it| subnet.offset_of(*it).is_some()));
+    }
+    let settings = NetworkSettings {
+        gateway: op.gateway.or(op.network.filter(|_| op.private).map(|subnet| subnet.address(1))),
+        // The servers determine the MTU afterwards.
+        private: op.private.then(|| Overlay { id: new_uuid().as_u128() as u16, mtu: 0 }),
+        dhcp: op.dhcp.unwrap_or(op.private),
+        nameservers: op.nameservers.clone().unwrap_or_default(),
+        network6: op.network6.as_deref().map(parse_subnet6).transpose().map_err(wrong_input)?,
+        gateway6: op.gateway6,
+        mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
+        reserved,
+    };
+    if settings.gateway6.is_some() && settings.network6.is_none() {
+        return Err(wrong_input("An IPv6 gateway needs an IPv6 network"));
+    }
+    let network = Network {
+        name: op.network_name.clone(),
+        subnet: op.network,
+        settings,
+        groups: Default::default(),
+        ctime: Timestamp(0),
+        mtime: Timestamp(0),
+        serial_no: 0,
+        tags: op.tags.clone(),
+    };
+    let id = NetworkId(new_uuid());
+    check_new(state, now, id, network.clone())?;
+    Ok((id, network))
+}
+
 /// Checks a new network. The state's rejection names no parameter, so one after another gets a harmless value: the
 /// first that changes the outcome is at fault.
-fn check_new(ctx: &Context, state: &State, id: NetworkId, mut network: Network) -> Result<(), Failure> {
+fn check_new(state: &State, now: Timestamp, id: NetworkId, mut network: Network) -> Result<(), Failure> {
     type Reset = fn(&mut Network);
     fn reset_gateway(network: &mut Network) {
         network.settings.gateway = network.settings.private.and(network.subnet).map(|subnet| subnet.address(1));
     }
     let check = |network: &Network| -> Result<(), Failure> {
         state.check_network(id, network)?;
-        preview_command(ctx, state, Command::AddNetwork { id, network: Box::new(network.clone()) })?;
+        after_commands(state, now, vec![Command::AddNetwork { id, network: Box::new(network.clone()) }])?;
         Ok(())
     };
     let Err(failure) = check(&network) else { return Ok(()) };
@@ -124,19 +134,28 @@ fn check_new(ctx: &Context, state: &State, id: NetworkId, mut network: Network) 
 pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<(), Halt> {
     let (network, settings) = ctx
         .step("check", || async {
-            let state = ctx.state();
-            let id = find_network(&state, &op.network_name)?;
+            let planned = planned_settings(&ctx.state(), &op)?;
             if op.dhcp == Some(true) {
                 check_servers(ctx, NetworkFeature::Dhcp).await?;
             }
-            let settings = changed(&state.networks[&id], &op)?;
-            check_gateway_change(&state, id, &settings)?;
-            Ok((id, settings))
+            Ok(planned)
         })
         .await?;
-    let change = Box::new(NetworkChange { settings: Some(settings), ..NetworkChange::default() });
-    ctx.commit("modify", vec![Command::ModifyNetwork { network, change }]).await?;
+    ctx.commit("modify", vec![modification(network, settings)]).await?;
     Ok(())
+}
+
+/// Returns a network's new settings, after the checks that need no server.
+pub fn planned_settings(state: &State, op: &NetworkSetParams) -> Result<(NetworkId, NetworkSettings), Failure> {
+    let id = find_network(state, &op.network_name)?;
+    let settings = changed(&state.networks[&id], op)?;
+    check_gateway_change(state, id, &settings)?;
+    Ok((id, settings))
+}
+
+pub fn modification(network: NetworkId, settings: NetworkSettings) -> Command {
+    let change = Box::new(NetworkChange { settings: Some(settings), ..NetworkChange::default() });
+    Command::ModifyNetwork { network, change }
 }
 
 /// Refuses a new gateway address for a private network with running guests, which would keep using the old one.

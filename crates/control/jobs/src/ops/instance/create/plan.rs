@@ -78,7 +78,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         .into());
     }
     paths::check_creation(ctx, op, &hypervisor).await?;
-    let template = op.disk_template.or(cluster.disk_templates.first().copied()).unwrap_or(DiskTemplate::File);
+    let template = template(&state, op);
     check_template(&state, template).at("disk_template")?;
     let refused =
         |table: &str, error: params::ParamError| wrong_input(error.to_string()).at(format!("{table}/{}", error.name()));
@@ -396,6 +396,23 @@ pub async fn allocate_nodes(
     Ok((nodes[0], nodes[1..].to_vec()))
 }
 
+/// Returns the requested disk template, or else the cluster's default.
+pub fn template(state: &State, op: &InstanceCreate) -> DiskTemplate {
+    let default = state.cluster.as_ref().and_then(|cluster| cluster.disk_templates.first().copied());
+    op.disk_template.or(default).unwrap_or(DiskTemplate::File)
+}
+
+pub fn check_disk_count(template: DiskTemplate, count: usize) -> Result<(), Failure> {
+    match (template.has_disks(), count) {
+        (false, 1..) => Err(wrong_input("Instance is diskless, but disks were given")),
+        (true, 0) => Err(wrong_input("No disk information specified")),
+        _ if count > MAX_DISKS => {
+            Err(wrong_input(format!("Too many disks ({count}): an instance can have at most {MAX_DISKS}")))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn plan_disks(
     ctx: &Context,
     state: &State,
@@ -404,17 +421,7 @@ fn plan_disks(
     primary: NodeId,
     secondaries: &[NodeId],
 ) -> Result<Vec<Disk>, Failure> {
-    match (template.has_disks(), op.disks.len()) {
-        (false, 0) => return Ok(Vec::new()),
-        (false, _) => {
-            return Err(wrong_input("Instance is diskless, but disks were given"));
-        }
-        (_, 0) => return Err(wrong_input("No disk information specified")),
-        (_, count) if count > MAX_DISKS => {
-            return Err(wrong_input(format!("Too many disks ({count}): an instance can have at most {MAX_DISKS}")));
-        }
-        _ => {}
-    }
+    check_disk_count(template, op.disks.len())?;
     let nodes: Vec<NodeId> = std::iter::once(primary).chain(secondaries.iter().copied()).collect();
     let mut disks = Vec::new();
     for (index, disk) in op.disks.iter().enumerate() {
