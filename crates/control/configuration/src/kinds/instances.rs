@@ -180,6 +180,17 @@ fn normalise(given: &Given<'_>, new: &mut Value) -> Result<(), Fault> {
 }
 
 fn create(edit: &mut Edit<'_>) -> Result<(), Fault> {
+    // Such as the job of an interrupted `apply`. The state has its instance only once the disks exist.
+    let creates = |op: &model::Op| {
+        OpId::InstanceCreate.matches(&op.input)
+            && op.input["instance_name"] == edit.name
+            && op.input["dry_run"] != true
+            && !op.status.is_final()
+    };
+    if let Some(id) = edit.state.jobs.values().find(|job| job.ops.iter().any(creates)).map(|job| job.id) {
+        let text = format!("Job {id} is still creating it. Wait with 'cardume job watch {id}', and try again");
+        return Err(fault("", text));
+    }
     if edit.state.instance_by_name(edit.name).is_some() {
         return Err(fault("", "An instance of this name is a standby copy, or a job is still creating or removing it"));
     }

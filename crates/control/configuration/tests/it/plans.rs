@@ -190,3 +190,15 @@ fn a_schedule_begins_when_its_clock_shows_the_time() {
         assert_eq!(operations[0]["request"]["set_schedule"]["start"], start, "{settings}");
     }
 }
+
+#[test]
+fn a_plan_names_the_job_that_is_still_creating_an_instance() {
+    let (mut state, text) = (site(), "[instances.new]\ndisk_template = 'diskless'");
+    let ops = vec![(json!({"OP_ID": "OP_INSTANCE_CREATE", "instance_name": "new"}), "X".into())];
+    let job = model::NewJob { ops, priority: 0, depends: Vec::new(), user: "root".into() };
+    run(&mut state, vec![Command::SubmitJob(job)]).unwrap();
+    let faults = plan_by("root", &state, text).faults;
+    assert!(faults[0].text.starts_with("Job 1 is still creating it"), "{faults:?}");
+    run(&mut state, vec![Command::CancelJob { job: model::JobId(1) }]).unwrap();
+    assert_eq!(changes(&state, text).len(), 1);
+}
