@@ -28,7 +28,7 @@ pub use context::{Context, Halt, NodeCall};
 pub use entry::Entry;
 pub use latency::{Latencies, Latency};
 pub use ops::inspect;
-pub use preflight::DRY_RUN;
+pub use preflight::{DRY_RUN, has_acted};
 pub use protocol::agent::{CallError, killed};
 pub use runner::Runner;
 pub use world::{Authority, ProposeError, Quorum, World, decode_reply};

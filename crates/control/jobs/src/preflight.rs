@@ -96,6 +96,16 @@ pub fn preview(state: &State, at: Timestamp, commands: Vec<Command>) -> Result<(
     Ok(())
 }
 
+/// Returns whether an opcode has committed a change or given up work that it had begun. Its error may still have the
+/// kind of a refusal, as when a node is lost midway.
+pub fn has_acted(op: &model::Op) -> bool {
+    op.steps.iter().any(|(name, step)| {
+        // A commit begins and ends in one entry, and its output is the list of its commands' results.
+        let is_commit = step.done.as_ref().is_some_and(|done| done.at == step.begun && done.output.is_array());
+        is_commit || name.ends_with(crate::context::ABORT_STEP)
+    })
+}
+
 /// Returns whether a command only updates the job's own record.
 fn is_record(command: &Command) -> bool {
     match command {

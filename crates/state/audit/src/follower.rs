@@ -77,6 +77,7 @@ fn of_opcodes(state: &State, job: &Job, is_wanted: impl Fn(usize, &Op) -> bool) 
             record.action = format!("{action}({})", object.name);
         }
         record.action.extend(restored_backup(shown));
+        add_restored_config(&mut record, op);
         let reason = Reason::trail(&op.input).into_iter().rfind(|reason| reason.0 == Reason::of_user("").0);
         record.reason = reason.map(|reason| bounded(&reason.1));
         (record.job, record.parameters) = (Some(job.id), parameters(&shown.input));
@@ -86,7 +87,11 @@ fn of_opcodes(state: &State, job: &Job, is_wanted: impl Fn(usize, &Op) -> bool) 
             JobStatus::Canceled => record.end(ended, Outcome::Canceled, None),
             JobStatus::Error => {
                 let failure = Failure::from_result(&shown.result);
-                record.end(ended, Outcome::of(&failure), Some(&failure.text))
+                let outcome = match Outcome::of(&failure) {
+                    Outcome::Refused if jobs::has_acted(op) => Outcome::Failed,
+                    outcome => outcome,
+                };
+                record.end(ended, outcome, Some(&failure.text))
             }
             JobStatus::Queued | JobStatus::Waiting | JobStatus::Canceling | JobStatus::Running => {
                 Record { outcome: Outcome::Pending, ..record }
@@ -104,6 +109,29 @@ fn restored_backup(op: &Op) -> Option<String> {
     let backup = RestoredBackup::deserialize(&op.result).ok()?.backup;
     let (id, time) = (short_id(&backup.id), date_time_utc(backup.time));
     Some(bounded(&format!(": backup {id} of {} from {time}, made by {}", backup.instance, backup.cluster)))
+}
+
+/// Names the backup that `restore-config` has read, and what it has added. Its parameters have neither.
+fn add_restored_config(record: &mut Record, op: &Op) {
+    if OpId::of(&op.input) != Some(OpId::BackupRestoreConfig) {
+        return;
+    }
+    // The result lacks the backup, which the first step has chosen.
+    if let Some(done) = op.steps.get("check").and_then(|step| step.done.as_ref())
+        && let (Some(id), Some(cluster)) = (done.output["id"].as_str(), done.output["cluster"].as_str())
+        && let Some(time) = done.output["time"].as_u64()
+    {
+        let (id, time) = (short_id(id), date_time_utc(Timestamp(time)));
+        record.action = format!("{}: backup {id} from {time}, made by {cluster}", record.action);
+    }
+    let restored = Vec::from_iter(op.result["restored"].as_array().into_iter().flatten().filter_map(Value::as_str));
+    // An object reads `user "ana"`, and a setting has no quotes.
+    for name in restored.iter().filter_map(|what| what.split('"').nth(1)) {
+        record.add_object(name, None);
+    }
+    if !restored.is_empty() {
+        record.action = bounded(&format!("{}; restored {}", record.action, restored.join(", ")));
+    }
 }
 
 /// Returns the instance that a name in an opcode means.
@@ -234,6 +262,38 @@ mod tests {
         let time = date_time_utc(Timestamp(0));
         let expected = format!("BACKUP_RESTORE(vm1): backup 3f2a9c1e of vm1 from {time}, made by lost");
         assert_eq!(of_job(&state, &job)[0].action, expected);
+    }
+
+    /// Returns the record of an opcode that has ended after one step.
+    fn after_step(input: &Value, step: &str, output: &Value, status: JobStatus, result: &Value) -> Record {
+        let (state, _) = with_job(input);
+        let mut job = Job::clone(state.jobs.get(&JobId(1)).unwrap());
+        for op in job.ops.iter_mut() {
+            let done = json!({"begun": 1, "done": {"at": 2, "output": output}});
+            op.steps.insert(step.to_owned(), serde_json::from_value(done).unwrap());
+            (op.status, op.result) = (status, result.clone());
+        }
+        of_job(&state, &job).remove(0)
+    }
+
+    #[test]
+    fn a_restored_configuration_names_its_backup_and_its_objects() {
+        let input = json!({"OP_ID": "OP_BACKUP_RESTORE_CONFIG", "target": "nas"});
+        let backup = json!({"id": "3f2a9c1e".repeat(8), "cluster": "lost", "time": 0});
+        let result = json!({"restored": ["user \"ana\"", "automatic balancing"], "skipped": ["user \"bo\""]});
+        let record = after_step(&input, "check", &backup, JobStatus::Success, &result);
+        assert_eq!(json!(record.objects), json!([{"name": "nas"}, {"name": "ana"}]));
+        let time = date_time_utc(Timestamp(0));
+        let end = format!(": backup 3f2a9c1e from {time}, made by lost; restored user \"ana\", automatic balancing");
+        assert!(record.action.ends_with(&end), "{}", record.action);
+    }
+
+    #[test]
+    fn an_opcode_that_has_given_up_its_work_has_failed() {
+        let input = json!({"OP_ID": "OP_INSTANCE_CREATE", "instance_name": "new"});
+        let error = Failure::refused(protocol::ErrorCode::WrongState, "The node is down").to_result();
+        let outcome = |step| after_step(&input, step, &Value::Null, JobStatus::Error, &error).outcome;
+        assert_eq!(["check", "given-up"].map(outcome), [Outcome::Refused, Outcome::Failed]);
     }
 
     #[test]
