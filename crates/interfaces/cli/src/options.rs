@@ -55,7 +55,7 @@ pub(crate) struct JobOptions {
 #[derive(Args, Clone)]
 pub(crate) struct JsonJob {
     /// Print the job's result as JSON, instead of its log
-    #[arg(long, conflicts_with_all = ["submit", "dry_run", "print_jobid"])]
+    #[arg(long, conflicts_with_all = ["submit", "print_jobid"])]
     pub json: bool,
     #[command(flatten)]
     pub options: JobOptions,

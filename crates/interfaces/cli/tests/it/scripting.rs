@@ -189,3 +189,9 @@ fn a_script_destroys_nothing_by_tag_without_force() {
         assert!(!daemon.requests().iter().any(|request| matches!(request, Request::Submit(_))), "{line}");
     }
 }
+
+#[test]
+fn a_dry_run_of_restore_config_takes_json() {
+    let command = cli::definition("backup").unwrap().find_subcommand("restore-config").unwrap().clone();
+    command.try_get_matches_from(["restore-config", "--dry-run", "--json"]).unwrap();
+}
