@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A silent guard does not feed the watchdog, so it is replaced well before that resets the machine.
-const MAX_GUARD_SILENCE: Duration = Duration::from_secs(3);
+const MAX_GUARD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A cluster's timing parameters. Derived from [`model::Cluster::lease_ms`], and therefore identical on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@ pub struct Times {
     pub daemon_settles: Duration,
     /// How long a guard keeps renewing while no daemon settles, as in a crash loop.
     pub daemon_unsettled: Duration,
-    /// The lower limit of [`Self::guard_patience`].
+    /// The lower limit of [`Self::guard_timeout`].
     pub guard_silence: Duration,
     /// `t_park`: how long paused guests without storage fencing wait for a new lease before they are killed (L8).
     pub park: Duration,
@@ -87,8 +87,8 @@ impl Times {
     ///
     /// A new guard pauses the guests until its first grant, and needs more CPU time to get there than the old one needs to
     /// continue. So a slow guard keeps almost half of a long lease, and one that is still starting is not started again.
-    pub fn guard_patience(&self, lease_left: Option<Duration>) -> Duration {
-        lease_left.map_or(MAX_GUARD_SILENCE, |left| (left * 9 / 20).clamp(self.guard_silence, MAX_GUARD_SILENCE))
+    pub fn guard_timeout(&self, lease_left: Option<Duration>) -> Duration {
+        lease_left.map_or(MAX_GUARD_TIMEOUT, |left| (left * 9 / 20).clamp(self.guard_silence, MAX_GUARD_TIMEOUT))
     }
 
     /// Checks that a lease outlasts a master failure: `L >= E + commit + 2·h + 2·RTT`. A shorter lease is still safe,
@@ -151,10 +151,10 @@ mod tests {
 
     #[test]
     fn a_silent_guard_gets_more_time_with_a_long_lease_and_while_it_starts() {
-        for (left, patience) in
+        for (left, timeout) in
             [(Some(0), 600), (Some(1300), 600), (Some(4000), 1800), (Some(60_000), 3000), (None, 3000)]
         {
-            assert_eq!(Times::default().guard_patience(left.map(ms)), ms(patience), "{left:?}");
+            assert_eq!(Times::default().guard_timeout(left.map(ms)), ms(timeout), "{left:?}");
         }
     }
 

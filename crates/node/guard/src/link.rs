@@ -455,7 +455,7 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                 }
                 (last_tick, next_tick) = (now, now + HEARTBEAT_INTERVAL);
                 let lease_left = link.connected().then(|| link.until.borrow().saturating_sub(last_heard));
-                if now.saturating_sub(last_heard.max(awake)) > link.times.guard_patience(lease_left) {
+                if now.saturating_sub(last_heard.max(awake)) > link.times.guard_timeout(lease_left) {
                     tracing::error!("the guard is not responding; killing it so that it is restarted");
                     if let Some(guard) = &guard {
                         guard.signal(Signal::SIGKILL)?;

@@ -21,7 +21,7 @@ const MIN_WAIT_MS: u64 = 1000;
 /// How long a wait is still reported. The next request of a slow disk starts from zero, which is no recovery.
 const WAIT_TTL: Duration = Duration::from_secs(10);
 /// A replica that is without a connection for less long is not reported: its disk process may be restarting.
-const MIN_DISCONNECTION: Duration = Duration::from_secs(10);
+const DISCONNECTION_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Keeps the facts about replicas current, until it is dropped.
 pub(super) async fn watch(member: &Member, agent: &Agent, facts: &Mutex<StorageFacts>) {
@@ -69,7 +69,7 @@ pub(super) async fn watch(member: &Member, agent: &Agent, facts: &Mutex<StorageF
         let lost = update(&mut facts, &replicas);
         lost_since.retain(|connection, _| lost.contains(connection));
         for connection in lost {
-            if lost_since.entry(connection.clone()).or_insert(answered).elapsed() >= MIN_DISCONNECTION {
+            if lost_since.entry(connection.clone()).or_insert(answered).elapsed() >= DISCONNECTION_THRESHOLD {
                 facts.disconnected.insert(connection);
             }
         }

@@ -23,7 +23,7 @@ const SLOW_FSYNC_THRESHOLD: Duration = Duration::from_millis(250);
 /// Clock difference that shows a node without time synchronisation. Leases do not depend on the wall clock.
 const CLOCK_SKEW_THRESHOLD: Duration = Duration::from_secs(5);
 /// Clock difference above which `verify` fails, as in Ganeti.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(150);
+const VERIFY_SKEW_THRESHOLD: Duration = Duration::from_secs(150);
 /// Days before a certificate's expiry at which it is a warning, and at which it is critical.
 const CERTIFICATE_WARNING_DAYS: i64 = 30;
 const CERTIFICATE_CRITICAL_DAYS: i64 = 7;
@@ -269,7 +269,7 @@ fn fsync(found: &mut Findings<'_>, id: NodeId, name: &str, facts: &NodeFacts) {
 fn clock(found: &mut Findings<'_>, name: &str, time: Timestamp, (sent, received): (Timestamp, Timestamp)) {
     let (ahead, behind) = (time.0.saturating_sub(received.0), sent.0.saturating_sub(time.0));
     let skew = Duration::from_micros(ahead.max(behind));
-    if skew > MAX_CLOCK_SKEW {
+    if skew > VERIFY_SKEW_THRESHOLD {
         let text = format!("Node time diverges by at least {:.1}s from master node time", skew.as_secs_f64());
         found.for_verify.push(Finding::error("ENODETIME", "node", name, text));
     }

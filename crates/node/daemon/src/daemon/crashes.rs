@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// In the run directory. A daemon that is stopped on purpose removes it.
 const FILE: &str = "daemon-start.json";
 /// A daemon that has run for this long ends a crash loop.
-const STABLE_UPTIME: Duration = Duration::from_secs(60);
+const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(60);
 /// Number of crashes in a row that make a loop.
 const LOOP_CRASHES: u32 = 5;
 
@@ -37,7 +37,7 @@ pub(super) fn report_loop(config: &Config, agent: &Arc<Agent>) {
     agent.probes.lock().daemon_crashes = Some(crashes);
     let agent = Arc::clone(agent);
     tokio::spawn(async move {
-        tokio::time::sleep(STABLE_UPTIME).await;
+        tokio::time::sleep(CRASH_LOOP_WINDOW).await;
         agent.probes.lock().daemon_crashes = None;
     });
 }
@@ -46,7 +46,7 @@ pub(super) fn report_loop(config: &Config, agent: &Arc<Agent>) {
 fn record_start(run_dir: &Path, boot: &str, now: Duration) -> u32 {
     let file = run_dir.join(FILE);
     let previous = std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Start>(&bytes).ok());
-    let recent = previous.filter(|start| start.boot == boot && now.saturating_sub(start.at) < STABLE_UPTIME);
+    let recent = previous.filter(|start| start.boot == boot && now.saturating_sub(start.at) < CRASH_LOOP_WINDOW);
     let crashes = recent.map_or(0, |start| start.crashes.saturating_add(1));
     let content = serde_json::to_vec(&Start { boot: boot.to_owned(), at: now, crashes }).unwrap_or_default();
     if let Err(error) = fsutil::atomic_write(&file, content, 0o600, Durability::Volatile) {
