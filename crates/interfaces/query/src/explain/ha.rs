@@ -95,13 +95,24 @@ fn plan_of(state: &State, observed: &Observations, id: NodeId) -> NodePlan {
     let planned = |Choice { instance, to }: Choice| {
         let instance = state.instances.get(&instance)?;
         let (to, reason) = match to {
-            Ok((to, reason)) => (Some(state.node_name(to)), reason + &network_warnings(state, instance, to)),
+            Ok((to, reason)) => (
+                Some(state.node_name(to)),
+                reason + replica_warning(state, instance) + &network_warnings(state, instance, to),
+            ),
             Err(reason) => (None, reason),
         };
         Some(PlannedMove { instance: instance.name.clone(), to, memory_mib: state.memory_mib(instance), reason })
     };
     let instances = observed.rehearse(state, id).into_iter().filter_map(planned).collect();
     NodePlan { node: state.node_name(id), automatic: note.is_none(), note, instances }
+}
+
+/// A failed replica stays in the in-sync set until the guest writes, so a takeover may choose it.
+fn replica_warning(state: &State, instance: &Instance) -> &'static str {
+    match crate::health::recorded(state, Code::SingleCopy, &instance.name) {
+        Some(_) => "; it may not start there, as one of its replicas can't be used (single_copy)",
+        None => "",
+    }
 }
 
 /// Names the problems for which an instance might be unreachable on a node.

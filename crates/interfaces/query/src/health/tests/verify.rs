@@ -95,3 +95,13 @@ fn the_certificate_that_expires_is_named() {
     it.facts(2).probes.is_api_certificate_first = true;
     assert_eq!(it.report().summary, "The certificate of the remote API on node02, or its authority's, has expired.");
 }
+
+#[test]
+fn the_plan_warns_of_a_failed_replica_that_still_counts_as_in_sync() {
+    let mut it = Fixture::new();
+    it.facts(2).storage.failed.insert(DISK, "EIO".into());
+    it.record();
+    let plans = crate::explain::plans(&it.state, it.survey.observed.as_ref().unwrap(), &["node01".into()]).unwrap();
+    let reason = &plans[0].instances[0].reason;
+    assert!(reason.ends_with("(single_copy)"), "{reason}");
+}
