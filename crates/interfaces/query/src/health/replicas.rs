@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::health::Severity::{Critical, Warning};
-use model::{AdminState, DiskId, Instance, MirrorReplica, NodeId, Provision, State};
+use model::{AdminState, DiskId, Instance, Level, MirrorReplica, NodeId, Provision, State};
 use protocol::format::{Units, date_time_utc, size};
 use protocol::health::{Code, Copies, HeldBackReplica, NodeState, Probes};
 
@@ -76,7 +76,13 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let mirrors = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?)));
         let replicas = mirrors.flat_map(|(disk, mirror)| mirror.replicas.values().map(move |it| (disk, it)));
         let missing: Vec<_> = replicas.filter(|(disk, replica)| !is_usable(found, *disk, replica)).collect();
-        let nodes: BTreeSet<NodeId> = missing.iter().map(|(_, replica)| replica.node).collect();
+        let mut nodes: BTreeSet<NodeId> = missing.iter().map(|(_, replica)| replica.node).collect();
+        // If no copy is left, one that is only out of sync must not be called failed: it may be all that there is.
+        let has_failed = |node: &NodeId| missing.iter().any(|(disk, _)| failure(found, *disk, *node).is_some());
+        let mut older = BTreeSet::new();
+        if copies.in_sync == 0 && found.state.level >= Level::INSPECTIONS && nodes.iter().any(has_failed) {
+            (nodes, older) = nodes.into_iter().partition(has_failed);
+        }
         let (each, nodes) = (if nodes.len() > 1 { "each of " } else { "" }, node_names(found.state, nodes));
         let (name, progress) = (&instance.name, resync_progress(found, instance));
         let failed = missing.iter().find_map(|(disk, it)| Some((it.node, failure(found, *disk, it.node)?)));
@@ -85,7 +91,13 @@ pub(super) fn check(found: &mut Findings<'_>) {
             if copies.in_sync > 0 { super::deferred::explain(found.state, instance, found.now) } else { None };
         let is_mending = deferred.as_ref().map_or(progress.is_some(), |deferred| deferred.is_imminent);
         let (cause, advice) = if let Some((node, why)) = failed {
-            (format!("has failed ({why})"), advice_for_failed(instance, node, copies))
+            let mut advice = advice_for_failed(instance, node, copies);
+            if !older.is_empty() {
+                let others = node_names(found.state, older);
+                advice +=
+                    &format!(" Its data on {others} may be newer than the backup; see the runbook 'Disk failed'.");
+            }
+            (format!("has failed ({why})"), advice)
         } else if found.state.awaits_reunion(instance) {
             let advice = "Each disk is intact on some node. Keep all of them up: they resynchronise each other, and the \
                           instance can then start.";

@@ -105,3 +105,12 @@ fn the_plan_warns_of_a_failed_replica_that_still_counts_as_in_sync() {
     let reason = &plans[0].instances[0].reason;
     assert!(reason.ends_with("(single_copy)"), "{reason}");
 }
+
+#[test]
+fn an_outdated_replica_beside_a_failed_one_is_not_called_failed() {
+    let mut it = Fixture::new();
+    it.outdate().facts(1).storage.failed.insert(DISK, "EIO".into());
+    let problem = it.report().problems.into_iter().find(|problem| problem.code == "single_copy").unwrap();
+    assert_eq!(problem.text, "vm1 has no usable copy: its replica on node01 has failed (EIO).");
+    assert!(problem.advice.contains("Its data on node02 may be newer"), "{}", problem.advice);
+}
