@@ -43,8 +43,8 @@ fn check_copies(found: &mut Findings<'_>, instance: &Instance) {
     let (names, nodes) = (Vec::from_iter(names).join(", "), node_names(state, nodes));
     let text = format!("{name} has no copy of its {noun} {names} on {nodes}.");
     let advice = format!(
-        "A node fetches a missing copy by itself if it has the space. Free some there, or remove snapshots; \
-         'cardume snapshot list {name}' shows what each needs."
+        "A node fetches a missing copy by itself if it has the space, and tries at least every 10 minutes. Free some \
+         there, or remove snapshots; 'cardume snapshot list {name}' shows what each needs."
     );
     found.add(Code::SnapshotCopyMissing, name, Severity::Warning, text, advice);
 }
