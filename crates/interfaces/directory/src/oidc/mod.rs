@@ -21,6 +21,8 @@ use crate::{Error, Identity, quoted, tls};
 
 /// The time for one request, from connecting to the end of the reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for a refresh. The provider may have replaced the token already, and only its answer has the new one.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Where a browser returns to. No provider has this one registered.
 const TRIAL_REDIRECT_URI: &str = "https://cardume.invalid/";
 
@@ -115,6 +117,7 @@ impl<'a> Provider<'a> {
         &self,
         method: Method,
         endpoint: &str,
+        timeout: Duration,
         complete: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> Result<(StatusCode, Value), Error> {
         let url = https(endpoint)?;
@@ -133,7 +136,7 @@ impl<'a> Provider<'a> {
             }
             Ok::<_, String>((response.status(), serde_json::from_slice::<Value>(&body).unwrap_or_default()))
         };
-        let outcome = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
+        let outcome = tokio::time::timeout(timeout, exchange).await;
         outcome.unwrap_or_else(|_| Err("the provider does not answer".into())).map_err(failed)
     }
 
@@ -142,7 +145,7 @@ impl<'a> Provider<'a> {
             Some(token) => request.bearer_auth(token),
             None => request,
         };
-        match self.exchange(Method::GET, endpoint, authorize).await? {
+        match self.exchange(Method::GET, endpoint, REQUEST_TIMEOUT, authorize).await? {
             (StatusCode::OK, document @ Value::Object(_)) => Ok(document),
             (status, _) => Err(Error::Unavailable(format!("{}: no JSON document, status {status}", quoted(endpoint)))),
         }
@@ -170,7 +173,7 @@ impl<'a> Provider<'a> {
         Ok(url.into())
     }
 
-    async fn request_tokens(&self, grant: &[(&str, &str)]) -> Result<(StatusCode, Value), Error> {
+    async fn request_tokens(&self, grant: &[(&str, &str)], timeout: Duration) -> Result<(StatusCode, Value), Error> {
         let (client_id, secret) = (self.directory.account.as_str(), self.directory.secret.0.as_str());
         let offers = |method: &str| self.metadata.token_endpoint_auth_methods_supported.iter().any(|it| it == method);
         let is_posted = offers("client_secret_post") && !offers("client_secret_basic");
@@ -185,7 +188,7 @@ impl<'a> Provider<'a> {
             let encode = |text: &str| String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()));
             if is_posted { request } else { request.basic_auth(encode(client_id), Some(encode(secret))) }
         };
-        self.exchange(Method::POST, &self.metadata.token_endpoint, complete).await
+        self.exchange(Method::POST, &self.metadata.token_endpoint, timeout, complete).await
     }
 
     async fn redeem(&self, redirect_uri: &str, code: &str, verifier: &str) -> Result<Tokens, Error> {
@@ -195,7 +198,7 @@ impl<'a> Provider<'a> {
             ("redirect_uri", redirect_uri),
             ("code_verifier", verifier),
         ];
-        let (status, reply) = self.request_tokens(&grant).await?;
+        let (status, reply) = self.request_tokens(&grant, REQUEST_TIMEOUT).await?;
         tokens(status, reply, false)
     }
 
@@ -230,7 +233,7 @@ impl<'a> Provider<'a> {
     pub async fn refresh(&self, id: &str, token: &Secret) -> Result<Tokens, Error> {
         self.subject(id)?;
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token.0.as_str())];
-        let (status, reply) = self.request_tokens(&grant).await?;
+        let (status, reply) = self.request_tokens(&grant, REFRESH_TIMEOUT).await?;
         tokens(status, reply, true)
     }
 

@@ -1,6 +1,6 @@
 // An OpenID Connect provider on port 443, with the certificate /tmp/server.crt and the accounts in /tmp/accounts.json.
 // usage: node provider.mjs DIRECTORY-WITH-NODE_MODULES ISSUER REDIRECT-URI
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import { text } from "node:stream/consumers";
 
@@ -47,6 +47,11 @@ const callback = provider.callback();
 function serve(request, response) {
   if (request.url.startsWith("/auth?")) {
     request.url += "&prompt=consent";
+  }
+  // While that file exists, a token is replaced at once, and the answer is late.
+  if (request.url === "/token" && existsSync("/tmp/slow")) {
+    const end = response.end.bind(response);
+    response.end = (...answer) => setTimeout(() => end(...answer), 7000);
   }
   return callback(request, response);
 }

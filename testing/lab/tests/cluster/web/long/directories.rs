@@ -164,6 +164,8 @@ fn a_sign_in_at_a_provider_survives_a_change_of_master_and_lasts_while_it_is_con
     let status = |token: &str| request(cluster, token, "GET /2/nodes", &json!(null)).0;
     let [first, second] = ["olga", "olga+2"].map(token_of);
     cluster.ok("node01", "cardume directory modify --recheck 1s sso");
+    // A late answer has the only valid refresh token.
+    cluster.ok("client", "touch /tmp/slow && sleep 4 && rm /tmp/slow && sleep 10");
     assert_eq!([status(&first), status(&second)], [200; 2]);
     set_accounts(cluster, &json!({"1": account("olga", "staff")}));
     wait_for_sign_out(browser);
