@@ -37,7 +37,7 @@ pub(super) async fn confirm(term: &Arc<MasterTerm>, name: &str, users: &[Externa
     let provider = Provider::discover(&directory).await.map_err(unavailable)?;
     let keys = provider.keys().await.map_err(unavailable)?;
     let round = Round { term, name, directory: &directory, provider, keys };
-    let mut first_error = None;
+    let (mut first_error, mut has_judged) = (None, false);
     for some in users.chunks(AT_ONCE) {
         let answers = join_all(Vec::from_iter(some.iter().map(|known| round.ask(known)))).await;
         let (state, mut commands) = (term.member.state(), Vec::new());
@@ -47,13 +47,18 @@ pub(super) async fn confirm(term: &Arc<MasterTerm>, name: &str, users: &[Externa
             if state.accounts.users_of(name).any(|(_, _, now)| is_current(now)) {
                 commands.extend(changes.into_iter().map(|change| command(name, change)));
             }
+            match &error {
+                Some(why) => tracing::warn!(directory = name, user = known.id, %why, "a user can't be confirmed"),
+                None => has_judged = true,
+            }
             first_error = first_error.or(error);
         }
         if !commands.is_empty() {
             term.submit_all_for_client(commands).await?;
         }
+        // A failing directory takes one sign-in at a time, which the others must not suffer for one user.
+        term.directories.note(name, first_error.as_ref().filter(|_| !has_judged));
     }
-    term.directories.note(name, first_error.as_ref());
     Ok(())
 }
 

@@ -167,6 +167,14 @@ fn a_sign_in_at_a_provider_survives_a_change_of_master_and_lasts_while_it_is_con
     // A late answer has the only valid refresh token.
     cluster.ok("client", "touch /tmp/slow && sleep 4 && rm /tmp/slow && sleep 10");
     assert_eq!([status(&first), status(&second)], [200; 2]);
+    // One unusable answer is no failure of the provider.
+    let groups = Vec::from_iter((0..2001).map(|number| number.to_string()));
+    set_accounts(
+        cluster,
+        &json!({"1": account("olga", "staff"), "2": {"preferred_username": "olga", "groups": groups}}),
+    );
+    eventually("the user is logged", || cluster.daemon_log("node02").contains("a user can't be confirmed"));
+    ensure!(cluster.run("node01", "sleep 2; cardume status --json | grep -c directory_failing").stdout.trim() == "0");
     set_accounts(cluster, &json!({"1": account("olga", "staff")}));
     wait_for_sign_out(browser);
     assert_eq!([status(&first), status(&second)], [200, 401]);
