@@ -55,6 +55,19 @@ impl Directories {
         self.heard.lock().retain(|(directory, ..)| directory != name);
     }
 
+    /// Replaces what a provider said at a user's sign-in by its answer to a refresh, or drops it after a refusal.
+    fn hear(&self, name: &str, id: &str, answer: Option<&Identity>) {
+        self.heard.lock().retain_mut(|(directory, at, identity)| {
+            if directory != name || identity.id != id {
+                return true;
+            }
+            if let Some(answer) = answer {
+                (*at, *identity) = (agent::now(), answer.clone());
+            }
+            answer.is_some()
+        });
+    }
+
     /// Like [`ask`], and notes whether the directory of this name works.
     async fn ask<T: Send + 'static>(
         &self,

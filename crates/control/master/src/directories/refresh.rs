@@ -76,6 +76,7 @@ impl Round<'_> {
         let token = model::Secret::new(token);
         let tokens = match self.provider.refresh(id, &token).await {
             Err(Error::Refused(_)) => {
+                self.term.directories.hear(self.name, id, None);
                 changes.push(DirectoryChange::Withdraw { id: id.clone() });
                 return Ok(());
             }
@@ -86,6 +87,7 @@ impl Round<'_> {
         // No stranger has caused an answer that can't be used, so it is a fault to report. The user lapses.
         let identity = self.provider.refreshed(id, &tokens, &self.keys).await;
         let identity = identity.map_err(|error| Error::Unavailable(error.to_string()))?;
+        self.term.directories.hear(self.name, id, Some(&identity));
         let person = identity.person(self.directory.kind, &self.term.member.state().accounts.mapped_groups(self.name));
         if person.groups != known.groups || is_due(self.directory, known, agent::now()) {
             changes.push(DirectoryChange::Confirm { people: vec![person], may_add: false });

@@ -181,6 +181,9 @@ fn a_sign_in_at_a_provider_survives_a_change_of_master_and_lasts_while_it_is_con
     // So does one that leaves its group.
     set_accounts(cluster, &json!({"1": account("olga", "guests"), "4": account("eva", "staff")}));
     eventually("the token has stopped working", || status(&first) == 401);
+    for user in ["olga", "olga+2"] {
+        ensure!(cluster.run("node01", &format!("cardume directory test sso {user}")).code() == 1, "{user}");
+    }
 
     let lifetime = std::time::Duration::from_secs(20);
     cluster.ok("node01", &format!("cardume directory modify --lifetime {}s sso", lifetime.as_secs()));
