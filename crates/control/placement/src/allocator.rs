@@ -199,6 +199,20 @@ impl<'a> Allocator<'a> {
         }
     }
 
+    /// Weighs the stopped instances as if they ran, except for templates. They still take no memory from a new one.
+    pub fn expect_starts(&mut self) {
+        for (index, instance) in self.instances.iter().enumerate() {
+            if !self.layout.guests[index].0.is_stopped || instance.is_template() {
+                continue;
+            }
+            let (at, mib) = (self.layout.lift(index), amount(self.state.memory_mib(instance)));
+            let guest = &mut self.layout.guests[index].0;
+            (guest.memory_mib, guest.reserve_mib, guest.is_stopped) = (mib, mib, false);
+            self.layout.servers[at.primary].max_memory_mib += mib;
+            self.layout.put(index, at);
+        }
+    }
+
     /// Forgets an instance that is about to get other nodes.
     pub fn remove(&mut self, id: InstanceId) {
         if let Some(index) = self.instance(id) {

@@ -272,3 +272,26 @@ fn a_group_without_the_network_of_a_nic_is_an_obstacle() {
     state.networks.get_mut(&id).unwrap().groups.insert(group, Params::new());
     assert_eq!(verdict(&state, Purpose::Takeover, TWO, None), "yes");
 }
+
+#[test]
+fn a_stopped_instance_that_is_expected_to_start_has_weight_but_takes_no_memory() {
+    let mut state = cluster(&[]);
+    state.instances.get_mut(&INSTANCE).unwrap().want = AdminState::Down;
+    let mut new = Newcomer::of(&state, &state.instances[&INSTANCE]);
+    (new.size.template, new.size.memory_mib) = (DiskTemplate::Diskless, 3500);
+    let chosen = |nodes: &[NodeId], expects_starts: bool| {
+        let report = Capacity {
+            host: Host::with_memory(if nodes.len() > 1 { 8000 } else { 4000 }),
+            cpus: 4,
+            ..Capacity::default()
+        };
+        let mut allocator = Allocator::new(&state, &nodes.iter().map(|node| (*node, report.clone())).collect());
+        if expects_starts {
+            allocator.expect_starts();
+        }
+        allocator.allocate(&new, &[state.nodes[&ONE].group], false)
+    };
+    assert_eq!(chosen(&[ONE, TWO], false), Some(vec![ONE]));
+    assert_eq!(chosen(&[ONE, TWO], true), Some(vec![TWO]));
+    assert_eq!(chosen(&[ONE], true), Some(vec![ONE]));
+}

@@ -31,12 +31,13 @@ pub async fn choose(
 ) -> Result<Option<Placement>, Halt> {
     let state = ctx.state();
     let group = state.group_of(source.primary).and_then(|id| state.groups.get(&id));
-    // A clone that is stopped now will run later.
+    // A clone that is stopped now will run later, and so will the earlier ones. Otherwise all would get the same server.
     let group_name = group.map(|group| group.name.clone());
     let open = InstanceCreate { pnode: None, snode: None, start: true, group_name, ..request.clone() };
     let needs = placement::needs_of(&state, &Instance { nics: Vec::new(), ..source.clone() });
     let (template, nics) = (request.disk_template.unwrap_or(source.disk_template), plan_nics(ctx, &state, &open.nics)?);
-    let chosen = allocate_nodes(&ctx.within("choice"), &state, &open, template, &open.beparams, &nics, &needs).await;
+    let chosen =
+        allocate_nodes(&ctx.within("choice"), &state, &open, (template, &open.beparams, &nics), &needs, true).await;
     let Ok((primary, secondaries)) = chosen.caught()? else { return Ok(None) };
     let name = |node| state.node_name(node);
     Ok(route(primary, secondaries.first().copied(), holders).map(|it| Placement {

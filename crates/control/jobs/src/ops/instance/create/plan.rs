@@ -116,7 +116,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
                 let is_windows = params::HvParams::decode(&filled).guest_os == params::GuestOs::Windows;
                 needs.push(placement::Need::Converter { is_windows });
             }
-            allocate_nodes(ctx, &state, op, template, &beparams, &nics, &needs).await?
+            allocate_nodes(ctx, &state, op, (template, &beparams, &nics), &needs, false).await?
         }
     };
     let op = &with_adopted_sizes(ctx, &state, op, template, primary).await?;
@@ -330,15 +330,14 @@ pub fn named_nodes(
     Ok((primary, Vec::new()))
 }
 
-/// Chooses the primary and secondary nodes automatically.
+/// Chooses the primary and secondary nodes automatically. With `expects_starts`, stopped instances weigh as if they ran.
 pub async fn allocate_nodes(
     ctx: &Context,
     state: &State,
     op: &InstanceCreate,
-    template: DiskTemplate,
-    beparams: &Params,
-    nics: &[Nic],
+    (template, beparams, nics): (DiskTemplate, &Params, &[Nic]),
     needs: &[placement::Need],
+    expects_starts: bool,
 ) -> Result<(NodeId, Vec<NodeId>), Halt> {
     if adopts(op) {
         return Err(wrong_input("To adopt a volume, name the node that holds it with '-n NODE'").into());
@@ -374,6 +373,9 @@ pub async fn allocate_nodes(
         let choose = |all: bool, absent: &[NodeId]| {
             let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
             let mut allocator = place::allocator(&now, able, &reservations).with_absent_secondaries(absent);
+            if expects_starts {
+                allocator.expect_starts();
+            }
             place::choose(state, &mut allocator, &need, group.as_ref())
         };
         // A node that meets all requirements wins even in a last-resort group. If there is none, choose among all; its
