@@ -226,7 +226,7 @@ fn a_rollback_does_not_end_the_run_of_a_takeover() {
     }
 }
 
-fn declare_node01_dead(lab: &Lab) {
+pub fn declare_node01_dead(lab: &Lab) {
     let (node, evidence) = (NodeId(1), Evidence::AssertedOff);
     lab.change_machine(1, |machine| machine.down = true);
     lab.apply(vec![Command::NodeDead { node, generation: lab.state().nodes[&node].generation, evidence }]).unwrap();
@@ -249,15 +249,20 @@ fn a_removal_on_a_dead_node_changes_nothing() {
 }
 
 #[test]
-fn a_start_on_a_dead_node_advises_a_failover_if_one_is_possible() {
+fn a_start_on_a_dead_node_moves_the_instance_if_that_is_possible() {
     for (creation, can_move) in [(created_mirrored("vm1", false), true), (created("vm1", false), false)] {
         let lab = Lab::with(creation);
         let master_term = lab.become_master(2);
         declare_node01_dead(&lab);
         let job = lab.submit(startup("vm1"));
         master_term.settle();
-        let text = lab.outcome(job).unwrap_err().text;
-        assert!(text.starts_with("Node 'node01' does not answer"), "{text}");
-        assert_eq!(text.contains("'cardume instance failover vm1'"), can_move, "{text}");
+        if can_move {
+            lab.outcome(job).unwrap();
+            let instance = lab.instance("vm1").unwrap();
+            assert_eq!((instance.primary, instance.run.is_some()), (NodeId(2), true));
+        } else {
+            let text = lab.outcome(job).unwrap_err().text;
+            assert!(text.starts_with("Node 'node01' does not answer") && !text.contains("failover"), "{text}");
+        }
     }
 }

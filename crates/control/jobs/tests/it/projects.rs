@@ -219,3 +219,59 @@ fn a_change_undoes_nothing_that_happens_while_its_master_is_replaced() {
         assert!(refusals > 0);
     }
 }
+
+#[test]
+fn a_class_is_served_while_the_primary_node_of_its_template_is_dead() {
+    let lab = Lab::after(class);
+    let master_term = lab.become_master(2);
+    crate::failures::declare_node01_dead(&lab);
+    let job = lab.submit(for_each_member(true));
+    master_term.settle();
+    assert_eq!(lab.outcome(job), Ok(json!(["lab-ana", "lab-bob"])));
+    assert_eq!(lab.instance("vm1").unwrap().primary.0, 2);
+    assert!(lab.instance("lab-ana").unwrap().run.is_some());
+}
+
+#[test]
+fn a_template_above_the_quota_of_a_member_is_warned_of() {
+    let lab = Lab::after(class);
+    lab.run_to_success(modification(json!({"beparams": {"vcpus": 2}})));
+    let warns = |op: Opcode| lab.lines(lab.run_to_success(op)).iter().any(|line| line.contains("--member-vcpus"));
+    let other = json!({"project_name": "other", "templates": ["vm1"], "member_vcpus": 1});
+    assert!(warns(opcode("OP_PROJECT_ADD", other)));
+    assert!(warns(on_class("OP_PROJECT_SET_PARAMS", json!({"member_vcpus": 1}))));
+    assert!(!warns(on_class("OP_PROJECT_SET_PARAMS", json!({"member_vcpus": 2}))));
+}
+
+#[test]
+fn a_class_from_a_directory_says_who_is_missing_or_unconfirmed() {
+    use model::directory::{DirectoryChange, Person};
+    use model::user_group::{GroupEdit, UserGroupChange};
+
+    let directory = |change| Command::ChangeDirectory { directory: "school".into(), change, by: "root".into() };
+    let with_directory = |kind: &str| {
+        let lab = Lab::after(class);
+        let settings = json!({
+            "kind": kind, "urls": [], "account": "", "secret": "hush", "fingerprints": [], "recheck_s": 1, "lifetime_s": 60,
+        });
+        let edit = GroupEdit { add_directory_groups: ["school:3b".parse().unwrap()].into(), ..GroupEdit::default() };
+        let group =
+            Command::ChangeUserGroup { group: "pupils".into(), change: UserGroupChange::Add(edit), by: "root".into() };
+        lab.apply(vec![directory(DirectoryChange::Add(serde_json::from_value(settings).unwrap())), group]).unwrap();
+        lab.run_to_success(on_class("OP_PROJECT_SET_PARAMS", json!({"members": [""], "groups": ["pupils"]})));
+        lab
+    };
+    let refusal = with_directory("ad").run(for_each_member(false)).unwrap_err();
+    assert!(refusal.text.contains("'cardume directory import --group pupils school'"), "{refusal}");
+
+    let lab = with_directory("oidc");
+    let refusal = lab.run(for_each_member(false)).unwrap_err();
+    assert!(refusal.text.contains("when they first sign in"), "{refusal}");
+    let person =
+        |name: &str| Person { id: name.into(), name: name.into(), groups: ["3b".into()].into(), is_disabled: false };
+    let confirm = DirectoryChange::Confirm { people: vec![person("bia"), person("rui")], may_add: true };
+    lab.apply(vec![directory(confirm), directory(DirectoryChange::Withdraw { id: "bia".into() })]).unwrap();
+    let lines = lab.lines(lab.run_to_success(for_each_member(false)));
+    assert!(lines.iter().any(|line| line.contains("no longer confirms them: bia@school. ")), "{lines:?}");
+    assert!(lab.instance("lab-bia").is_some());
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{
-    AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, NodeId, Params, RunId, State,
+    AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, Level, NodeId, Params, RunId, State,
 };
 use protocol::Failure;
 use protocol::agent::calls;
@@ -82,6 +82,34 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<(), Halt> {
         launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await?;
     }
     Ok(())
+}
+
+/// Moves a stopped instance whose primary node is dead or has outdated replicas, if another node has all of its data.
+/// The caller has not begun its own work.
+pub async fn move_if_stranded(ctx: &Context, name: &str) -> Result<(), Halt> {
+    let part = ctx.within("stranded");
+    let is_due = || is_begun(&part) || is_stranded(&ctx.state(), name);
+    if !is_due() {
+        return Ok(());
+    }
+    let _locks = ctx.lock_briefly(name).await?;
+    // Another job may have moved or started it meanwhile.
+    if !is_due() {
+        return Ok(());
+    }
+    Box::pin(failover(&part, InstanceFailover::new(name, 0))).await?;
+    let state = ctx.state();
+    let node = state.node_name(find(&state, name)?.primary);
+    ctx.log(format!(" - INFO: Moved instance {name} to {node}, because its primary node could not serve it")).await
+}
+
+fn is_stranded(state: &State, name: &str) -> bool {
+    let Ok(instance) = find(state, name) else { return false };
+    let is_idle =
+        instance.want == AdminState::Down && current_run(state, instance).is_none() && instance.fill_map().is_none();
+    let can_serve = |node: NodeId| state.live(node).is_some() && check_in_sync(state, instance, node).is_ok();
+    let has_refuge = instance.disk_template.runs_on_any_node() || instance.secondaries.iter().copied().any(can_serve);
+    state.level >= Level::PROJECTS && is_idle && !can_serve(instance.primary) && has_refuge
 }
 
 /// Returns the commands that give the stopped instance to the target.

@@ -321,6 +321,15 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<(), Halt> {
     {
         return Ok(());
     }
+    if !ctx.is_done("check") {
+        let state = ctx.state();
+        let instance = find(&state, &op.instance_name)?;
+        // While the primary node lives, an admin decides whether the instance leaves it. A member can't.
+        if state.live(instance.primary).is_none() || state.assignment(instance.id).is_some() {
+            crate::ops::project::check_start(ctx, &state, instance)?;
+            failover::move_if_stranded(ctx, &op.instance_name).await?;
+        }
+    }
     let id = ctx
         .step("check", || async {
             let state = ctx.state();

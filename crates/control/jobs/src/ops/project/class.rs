@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use futures::future::try_join_all;
 use model::firewall::FirewallChange;
 use model::limits::CLONES_AT_ONCE;
-use model::project::{Assignment, ProjectChange, Usage, can_stand_for, own_name};
-use model::{AdminState, Command, Instance, InstanceId, State};
+use model::project::{Assignment, Project, ProjectChange, Usage, can_stand_for, own_name};
+use model::{AdminState, Command, Instance, InstanceId, State, Timestamp};
 use protocol::op::{InstanceClone, InstanceCloneMany, InstanceRemove, ProjectRemove, ProjectReset};
 use protocol::{Failure, FailureExt, Opcode};
 use serde::{Deserialize, Serialize};
@@ -110,6 +110,21 @@ pub async fn clone_many(ctx: &Context, op: InstanceCloneMany) -> Result<Vec<Stri
     if tasks.is_empty() {
         ctx.log("Each member has that clone already").await?;
     }
+    // A provider refuses a token that is only old in the same words, so leaving these out would fail a class after a break.
+    let state = ctx.state();
+    let is_refused = |user: &&str| {
+        let external = state.accounts.users.get(*user).and_then(|user| user.external.as_ref());
+        external.is_some_and(|external| external.confirmed == Timestamp(0))
+    };
+    let refused = Vec::from_iter(tasks.iter().filter_map(|task| task.member.as_deref()).filter(is_refused));
+    if !refused.is_empty() {
+        ctx.warn(format!(
+            "These members get a clone, but their provider no longer confirms them: {}. They have left, or only have \
+             to sign in again; 'cardume user remove' removes those who have left",
+            refused.join(", ")
+        ))
+        .await?;
+    }
     let InstanceCloneMany { project, snapshot_name, tags, .. } = op;
     let shared = InstanceClone { project, snapshot_name, tags, ..InstanceClone::default() };
     run_all(ctx, &tasks, &shared, ("creating", "created")).await?;
@@ -134,7 +149,11 @@ fn plan_clones(state: &State, op: &InstanceCloneMany) -> Result<Vec<Task>, Failu
                 accounts.project_members(project).map(|user| (format!("{prefix}-{}", accounts.label_of(user)), user));
             let all = Vec::from_iter(all);
             if all.is_empty() {
-                return Err(wrong_state("The project has no members yet; see 'cardume project modify'").at("project"));
+                return Err(wrong_state(format!(
+                    "The project has no members yet; {}",
+                    how_to_get_members(state, project)
+                ))
+                .at("project"));
             }
             // So the same request later serves those who have joined since, or whose clone has failed.
             // A member's label changes if a namesake appears, so the name is compared only up to that.
@@ -173,11 +192,53 @@ fn plan_clones(state: &State, op: &InstanceCloneMany) -> Result<Vec<Task>, Failu
     Ok(names.into_iter().map(task).collect())
 }
 
+fn how_to_get_members(state: &State, project: &Project) -> String {
+    let mut groups = project.groups.iter();
+    let first = groups.find_map(|name| Some((name, state.accounts.groups.get(name)?.directory_groups.first()?)));
+    let Some((group, mapped)) = first else {
+        let command = if project.groups.is_empty() { "project" } else { "user-group" };
+        return format!("see 'cardume {command} modify'");
+    };
+    let name = &mapped.directory;
+    if state.accounts.directories.get(name).is_some_and(|directory| directory.kind.is_searchable()) {
+        format!("'cardume directory import --group {group} {name}' adds those who have not signed in yet")
+    } else {
+        format!("the users of '{name}' become members when they first sign in")
+    }
+}
+
+fn usage_of_clone(state: &State, source: &Instance, start: bool) -> Usage {
+    let (size, running) = (state.size_of(source), u64::from(start));
+    let (vcpus, memory, disk) = (size.cpus * running, size.memory_mib * running, size.disks_mib.iter().sum());
+    Usage { instances: 1, running, vcpus, memory, disk, snapshots: 0 }
+}
+
+/// Warns of each template of which not even one running clone fits into a member's quota.
+pub(super) async fn warn_of_large_templates(ctx: &Context, project: &Project) -> Result<(), Halt> {
+    let (state, mut warnings) = (ctx.state(), Vec::new());
+    for template in state.templates_of(project) {
+        let each = usage_of_clone(&state, template, true);
+        // A limit of 0 is meant to allow nothing.
+        for (resource, limit) in project.member_quota.iter().filter(|(it, limit)| (1..each.of(**it)).contains(*limit)) {
+            warnings.push(format!(
+                "A running clone of template '{}' needs {} {}, but a member may have {limit}; raise that with 'cardume \
+                 project modify --member-{}'",
+                template.name,
+                each.of(*resource),
+                resource.unit(),
+                resource.as_str()
+            ));
+        }
+    }
+    for warning in warnings {
+        ctx.warn(warning).await?;
+    }
+    Ok(())
+}
+
 /// Refuses a class of which the project's quota would allow only a part.
 fn check_room(state: &State, name: &str, source: &Instance, count: u64, start: bool) -> Result<(), Failure> {
-    let (size, running, used) = (state.size_of(source), u64::from(start), state.project_usage(name, None));
-    let (vcpus, memory, disk) = (size.cpus * running, size.memory_mib * running, size.disks_mib.iter().sum());
-    let each = Usage { instances: 1, running, vcpus, memory, disk, snapshots: 0 };
+    let (each, used) = (usage_of_clone(state, source, start), state.project_usage(name, None));
     for (resource, limit) in &find_project(state, name)?.quota {
         let total = each.of(*resource).saturating_mul(count).saturating_add(used.of(*resource));
         if total > used.of(*resource).max(*limit) {

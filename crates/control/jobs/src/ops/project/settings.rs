@@ -56,6 +56,7 @@ pub async fn add(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> {
     if project.quota.is_empty() && project.member_quota.is_empty() {
         ctx.warn("The project has no quota, so one member can fill the cluster; see 'cardume project modify'").await?;
     }
+    super::class::warn_of_large_templates(ctx, &project).await?;
     let rules = rule_set(&ctx.state(), &project)?;
     let mut commands = vec![set(name, project, None)];
     if !ctx.state().firewall.sets.contains_key(&own) {
@@ -76,6 +77,7 @@ pub async fn set_params(ctx: &Context, op: ProjectSettings) -> Result<(), Halt> 
         Ok((changed(ctx, &state, old.clone(), &op)?, old.revision()))
     };
     let (project, revision) = ctx.step("check", check).await?;
+    super::class::warn_of_large_templates(ctx, &project).await?;
     let rules = follow_networks(ctx, name, &project).await?;
     ctx.commit("set", rules.into_iter().chain([set(name, project, Some(revision))]).collect()).await?;
     if let Err(excess) = super::class::check_within_quotas(&ctx.state(), name) {

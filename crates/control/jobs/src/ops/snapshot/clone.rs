@@ -18,7 +18,7 @@ use crate::ops::common::host_disks::{HostDisks, Work};
 use crate::ops::common::spec::disks;
 use crate::ops::common::{damage, mirrors, private, scripts, thin, volumes};
 use crate::ops::instance::saved::{Origin, SavedInstance};
-use crate::ops::instance::{create, find, find_id, start, startup};
+use crate::ops::instance::{create, failover, find, find_id, start, startup};
 use crate::ops::project::{find_project, joining};
 use crate::ops::{find_node, protection, wrong_input};
 
@@ -66,6 +66,10 @@ async fn run(
     change: impl FnOnce(&mut InstanceCreate),
     can_be_reset: bool,
 ) -> Result<Vec<String>, Halt> {
+    // Any node that holds a snapshot can read it, but only the primary node can take one.
+    if op.snapshot_name.is_none() && !ctx.is_done("source") {
+        failover::move_if_stranded(ctx, &op.source_name).await?;
+    }
     let mut source = ctx.step("source", || plan_source(ctx, &op)).await?;
     source.template = source.template.filter(|_| can_be_reset);
     change(&mut source.request);
