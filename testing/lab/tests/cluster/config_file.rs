@@ -222,8 +222,9 @@ mod long {
     fn a_project_gets_more_instances_than_a_job_has_opcodes() {
         let cluster = formed(1, false);
         let names = Vec::from_iter((0..=model::limits::JOB_OPCODES.value).map(|number| format!("vm{number}")));
-        let instance =
-            |name: &String| format!("instances.{name} = {{hypervisor = 'fake', disk_template = 'diskless'}}\n");
+        let instance = |name: &String| {
+            format!("instances.{name} = {{hypervisor = 'fake', disk_template = 'diskless', pnode = 'node01'}}\n")
+        };
         for part in names.chunks(25) {
             write(&cluster, "/run/part.toml", &String::from_iter(part.iter().map(instance)));
             cluster.ok("node01", "cardume config apply -f /run/part.toml");
