@@ -57,8 +57,8 @@ const KEPT_APART: &[(&str, &[&str])] = &[
 ];
 
 /// The parts of `agent`. A part may use only those before it. Modules that are not listed are shared, and may use none.
-const AGENT: &str = "member drives hypervisors ceph disks copier lease networks library machines guests migration ft
-    capture repositories observer inspector drill agent";
+const AGENT: &str = "member drives hypervisors ceph disks copier lease networks image machines guests migration ft
+    capture backups observer inspector drill agent";
 
 /// Likewise the commands of `cli`, followed by their table, the crate's functions that read it, and the tests of those.
 const CLI: &str =

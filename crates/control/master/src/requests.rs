@@ -168,8 +168,10 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         }
         Request::Uptime { names, since, outages } => {
             let (state, now) = (confirmed_state(member).await?, agent::now());
-            rpc::offload(move || requests::Uptime::answer(&query::uptime::report(&state, &names, since, outages, now)?))
-                .await
+            rpc::offload(move || {
+                requests::Uptime::answer(&query::availability::report(&state, &names, since, outages, now)?)
+            })
+            .await
         }
         Request::InstanceHistory { name } => {
             let state = confirmed_state(member).await?;

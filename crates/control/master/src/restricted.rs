@@ -54,8 +54,10 @@ pub(crate) async fn answer(
         }
         Request::Uptime { names, since, outages } => {
             let (state, now) = (caller.view.state, agent::now());
-            rpc::offload(move || requests::Uptime::answer(&query::uptime::report(&state, &names, since, outages, now)?))
-                .await
+            rpc::offload(move || {
+                requests::Uptime::answer(&query::availability::report(&state, &names, since, outages, now)?)
+            })
+            .await
         }
         Request::Disks { names } => {
             requests::Disks::answer(&crate::disks::reports(term, &caller.view.state, &names).await?)

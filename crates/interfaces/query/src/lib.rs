@@ -5,6 +5,7 @@
 //! Every function is pure: the caller collects the facts, and nothing here uses a clock, a socket or an async runtime.
 
 pub mod alerts;
+pub mod availability;
 pub mod backups;
 pub mod checklist;
 pub mod disks;
@@ -22,7 +23,6 @@ pub mod projects;
 pub mod settings;
 pub mod standby;
 pub mod timeline;
-pub mod uptime;
 pub mod view;
 
 #[cfg(feature = "testing")]

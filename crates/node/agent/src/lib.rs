@@ -19,6 +19,7 @@ mod tasks;
 mod tunnel;
 
 // The parts.
+mod backups;
 mod capture;
 mod ceph;
 pub mod copier;
@@ -27,15 +28,14 @@ mod drives;
 pub mod ft;
 mod guests;
 mod hypervisors;
+pub mod image;
 mod inspector;
 mod lease;
-pub mod library;
 mod machines;
 mod member;
 pub mod migration;
 pub mod networks;
 mod observer;
-mod repositories;
 
 // What is built on them.
 mod agent;
@@ -49,6 +49,7 @@ use fsutil::blocking;
 use protocol::{Failure, chain};
 
 pub use self::agent::{Agent, run_ceph, run_guard_updates, run_upkeep};
+pub use self::backups::{probe_repository, relay as backup_relay};
 pub use self::certificates::hosts;
 pub use self::config::{Config, OS_SEARCH_PATH, QEMU_USER, lease_duration, master_ip_lease};
 pub use self::guests::{kill_protected, without_daemon};
@@ -57,7 +58,6 @@ pub use self::host::programs::check_program;
 pub use self::inspector::equipment;
 pub use self::machines::firewall::Firewall;
 pub use self::member::{AGENT_PATH, Member, greeting, is_destroyed, names, now, report, to_fault};
-pub use self::repositories::{probe_repository, relay as backup_relay};
 pub use self::secrets::{CaSigner, KeySet, Readers};
 pub use fault;
 pub use host_drives::Scope as DriveScope;

@@ -31,7 +31,7 @@ fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<agent::ft::StandbyRequest>("peer-standby", &["hardware"]);
     frozen::assert_messages::<agent::copier::ExportRequest>("peer-export", &["disk"]);
     frozen::assert_messages::<model::backup::NodeDirectory>("peer-backup-target", &[]);
-    frozen::assert_messages::<agent::library::StreamRequest>("peer-image", &["source"]);
+    frozen::assert_messages::<agent::image::StreamRequest>("peer-image", &["source"]);
     frozen::assert_messages::<protocol::health::NodeFacts>("peer-health", &[]);
     frozen::assert_messages::<protocol::load::LoadSample>("peer-load", &[]);
     frozen::assert_messages::<crate::load::PartRequest>("peer-graphs", &[]);
@@ -67,7 +67,7 @@ fn the_paths_of_calls_are_kept() {
         "standby": agent::ft::PATH,
         "export": agent::copier::PATH,
         "backup target": agent::backup_relay::PATH,
-        "image": agent::library::PATH,
+        "image": agent::image::PATH,
         "report": agent::report::PATH,
         "report part": crate::report::PATH,
         "test alert": master::alerts::TEST_PATH,

@@ -215,7 +215,7 @@ impl rpc::Service for PeerService {
         if path == agent::backup_relay::PATH {
             return agent::backup_relay::serve(member, member.open_envelope(&body)?, upgrade).await;
         }
-        if path == agent::library::PATH {
+        if path == agent::image::PATH {
             return agent.library.send_image(member, member.open_envelope(&body)?, upgrade).await;
         }
         if path == migration::FRAMES_PATH {

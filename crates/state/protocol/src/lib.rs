@@ -5,6 +5,7 @@
 pub mod agent;
 pub mod alerts;
 pub mod audit;
+pub mod availability;
 pub mod backups;
 pub mod balance;
 pub mod boot_test;
@@ -39,7 +40,6 @@ mod submission;
 mod texts;
 pub mod timeline;
 pub mod upgrade;
-pub mod uptime;
 pub mod usage;
 pub mod user_groups;
 pub mod users;

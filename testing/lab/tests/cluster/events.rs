@@ -2,8 +2,8 @@
 
 use lab::Running;
 use model::availability::Cause;
+use protocol::availability::{OutageReport, Uptime};
 use protocol::events::EventReport;
-use protocol::uptime::{OutageReport, Uptime};
 
 use crate::support::*;
 

@@ -215,7 +215,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::ImageInspect(_) | Opcode::ImagePlanImport(_) => {}
         Opcode::InstanceTestBoot(op) => wants.extend(instance::boot_test::locks(op, state)),
         Opcode::BackupVerifyBoot(op) => {
-            wants.extend(with_nodes(&backup::verify_boot::temporary_name(&op.instance_name), &[]))
+            wants.extend(with_nodes(&backup::boot_test::temporary_name(&op.instance_name), &[]))
         }
         Opcode::BackupRestore(op) => {
             let nodes: Vec<String> = op.pnode.iter().chain(&op.snode).cloned().collect();
@@ -436,14 +436,14 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupRemove(op) => export::remove(ctx, op).await,
         Opcode::BackupRun(op) => Box::pin(backup::run::run(ctx, op)).await,
         Opcode::BackupRestore(op) => Box::pin(backup::restore::restore(ctx, op)).await,
-        Opcode::BackupFinishRestore(op) => Box::pin(backup::restore::start_now::finish(ctx, op)).await,
-        Opcode::BackupCancelRestore(op) => Box::pin(backup::restore::start_now::cancel(ctx, op)).await,
+        Opcode::BackupFinishRestore(op) => Box::pin(backup::restore::fill::finish(ctx, op)).await,
+        Opcode::BackupCancelRestore(op) => Box::pin(backup::restore::fill::cancel(ctx, op)).await,
         Opcode::BackupRestoreConfig(op) => Box::pin(backup::restore::config::restore(ctx, op)).await,
         Opcode::BackupRestoreSite(op) => Box::pin(backup::site::restore::run(ctx, op)).await,
         Opcode::BackupVerify(op) => backup::maintenance::verify(ctx, op).await,
         Opcode::BackupForget(op) => backup::forget::forget(ctx, op).await,
         Opcode::BackupPrune(op) => backup::maintenance::prune(ctx, op).await,
-        Opcode::BackupVerifyBoot(op) => Box::pin(backup::verify_boot::verify(ctx, op)).await,
+        Opcode::BackupVerifyBoot(op) => Box::pin(backup::boot_test::verify(ctx, op)).await,
         Opcode::BackupMount(op) => backup::retrieval::mount(ctx, op).await,
         Opcode::BackupUnmount(op) => backup::retrieval::unmount(ctx, op).await,
         Opcode::BackupAttach(op) => backup::retrieval::attach(ctx, op).await,

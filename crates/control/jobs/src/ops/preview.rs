@@ -239,7 +239,7 @@ pub fn running_guests(state: &State, opcodes: &[Opcode]) -> Vec<String> {
 }
 
 pub(super) fn of_cancelled_restore(state: &State, op: &BackupCancelRestore) -> Result<Preview, Failure> {
-    let (instance, fill) = restore::start_now::unfinished(state, &op.instance_name)?;
+    let (instance, fill) = restore::fill::unfinished(state, &op.instance_name)?;
     let fate = match fill.former {
         Some(_) => {
             "will get its former disks and configuration back, and lose all that it has written since the restore"
@@ -250,7 +250,7 @@ pub(super) fn of_cancelled_restore(state: &State, op: &BackupCancelRestore) -> R
 }
 
 pub(super) fn of_gaps(state: &State, op: &BackupFinishRestore) -> Result<Preview, Failure> {
-    let (instance, fill) = restore::start_now::unfinished(state, &op.instance_name)?;
+    let (instance, fill) = restore::fill::unfinished(state, &op.instance_name)?;
     let mut preview = Preview::default();
     if op.source_is_unchanged {
         preview.say(format!(
@@ -259,7 +259,7 @@ pub(super) fn of_gaps(state: &State, op: &BackupFinishRestore) -> Result<Preview
         ));
     }
     if op.allow_gaps {
-        let damaged = restore::start_now::gaps_mib(state, op)?;
+        let damaged = restore::fill::gaps_mib(state, op)?;
         preview.say(format!("{damaged} MiB of {} are damaged at its source, and will be zeroes.", instance.name));
         if fill.former.is_some() {
             preview.say("Lost: the disks and snapshots that it had before the restore.".to_owned());

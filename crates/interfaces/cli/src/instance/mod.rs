@@ -2,20 +2,20 @@
 
 mod add;
 mod address;
+mod availability;
 mod boot_test;
 mod cdrom;
 mod clone;
 mod cloud_init;
 mod disks;
 mod freeze;
-mod history;
 mod import;
 mod modify;
 mod moves;
 mod power;
 mod system;
+mod timeline;
 mod top;
-mod uptime;
 
 pub(crate) use add::AddArgs;
 
@@ -61,11 +61,11 @@ pub(crate) enum Command {
     #[command(visible_alias = "show")]
     Info(InfoArgs),
     /// Show the availability of instances, and their downtime by cause
-    #[command(after_help = uptime::HELP)]
-    Uptime(uptime::UptimeArgs),
+    #[command(after_help = availability::HELP)]
+    Uptime(availability::UptimeArgs),
     /// Show what happened to an instance, and who caused it
-    #[command(after_help = history::HELP)]
-    History(history::HistoryArgs),
+    #[command(after_help = timeline::HELP)]
+    History(timeline::HistoryArgs),
     /// Start instances
     #[command(
         visible_alias = "start",

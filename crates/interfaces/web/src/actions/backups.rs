@@ -60,7 +60,7 @@ pub(super) const ALL: &[Action] = &[
             bound!("isolated", "Without a network", BackupRestore.no_nics),
             START,
             START_NOW,
-            super::storage::POOL.optional("As in the backup").advanced(),
+            super::pools::POOL.optional("As in the backup").advanced(),
         ],
         back: "/ui/instances/{instance}",
         ..ACTION

@@ -252,7 +252,7 @@ async fn cdroms(api: &Client) -> Result<Choices, Error> {
 
 /// A user who may not list the pools can still take the default one.
 async fn pools(api: &Client) -> Result<Choices, Error> {
-    Ok(optional(super::storage::pools(api)).await.unwrap_or_default())
+    Ok(optional(super::pools::pools(api)).await.unwrap_or_default())
 }
 
 async fn usb_devices(api: &Client, values: &Values) -> Result<Choices, Error> {

@@ -24,6 +24,7 @@ mod mirror;
 mod node_settings;
 mod owner;
 mod placement;
+mod pools;
 mod projects;
 mod repository;
 mod schedules;
@@ -32,7 +33,6 @@ mod settings;
 mod site;
 mod snapshots;
 mod standby;
-mod storage;
 mod tags;
 pub mod targets;
 mod user_groups;
@@ -64,7 +64,7 @@ pub fn all() -> impl Iterator<Item = &'static Action> {
         repository::ALL,
         standby::ALL,
         site::ALL,
-        storage::ALL,
+        pools::ALL,
         drives::ALL,
         node_settings::ALL,
         groups::ALL,

@@ -4,8 +4,8 @@ use protocol::op::{BackupRestoreSite, OpId, StandbyFollow, StandbyUnfollow};
 use protocol::operation::Operation::Job;
 
 use super::backups::{OF_TARGET, TARGET};
+use super::pools::POOL;
 use super::standby::{MAX_AGE, NETWORKS, map_networks};
-use super::storage::POOL;
 use crate::forms::definition::Kind::{Hidden, Repeated};
 use crate::forms::definition::{ACTION, ARGUMENT, Action, bound};
 use crate::forms::draft::{Draft, Invalid};

@@ -8,7 +8,7 @@ use protocol::operation::Operation::Job;
 use serde_json::{Value, json};
 
 use super::backups::{BACKUP, INSTANCE, OF_TARGET, TARGET};
-use super::storage::POOL;
+use super::pools::POOL;
 use crate::client::{Client, Error};
 use crate::forms::current::{is_unchanged, original};
 use crate::forms::definition::Kind::{Duration, Hidden};

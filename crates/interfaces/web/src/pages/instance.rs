@@ -6,12 +6,12 @@ use maud::{Markup, html};
 use model::DiskTemplate;
 use model::capabilities;
 use model::health::ObjectKind;
+use protocol::availability::Uptime;
 use protocol::disks::DiskReport;
 use protocol::health::{FtHealth, FtTakeover, GuestState, HealthReport, InstanceHealth};
-use protocol::uptime::Uptime;
 use serde_json::Value;
 
-use super::{backups, boot_tests, graph, hardware, history, pending, snapshots, usage};
+use super::{backups, boot_tests, graph, hardware, pending, snapshots, timeline, usage};
 use crate::client::{Error, items, optional, text};
 use crate::forms::button;
 use crate::i18n::t;
@@ -31,7 +31,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
     let (details, health, history, load, replicas, uptime, snapshots, backups, tests) = tokio::join!(
         api.instance(&name, FIELDS),
         api.get::<HealthReport>("/2/health"),
-        history::of_instance(api, &name),
+        timeline::of_instance(api, &name),
         graph::Section::of_instance(api, &name, &query),
         optional(api.get::<Vec<DiskReport>>(&paths[0])),
         optional(api.get::<Uptime>(&paths[1])),

@@ -19,7 +19,6 @@ mod firewall;
 mod graph;
 mod groups;
 mod hardware;
-mod history;
 mod images;
 mod imports;
 mod instance;
@@ -41,7 +40,8 @@ mod storage;
 mod targets;
 #[cfg(test)]
 mod testing;
-mod updates;
+mod timeline;
+mod upgrade;
 mod usage;
 mod user_groups;
 mod users;
@@ -98,7 +98,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/backups/{target}/settings", get(targets::show))
         .route("/ui/backups-sftp", get(targets::choose_server))
         .route("/ui/backups-disks", get(targets::choose_disk))
-        .route("/ui/updates", get(updates::show))
+        .route("/ui/updates", get(upgrade::show))
         .route("/ui/owner", get(sign_in::show_again).post(sign_in::submit_again))
         .route("/ui/users", get(users::list))
         .route("/ui/users/groups", get(user_groups::list))

@@ -51,7 +51,7 @@ pub async fn show(session: Session, Path(name): Path<String>, query: Values) -> 
         super::graph::Section::of_node(api, &name, &query),
         api.object("node", &name, FIELDS),
         api.get::<HealthReport>("/2/health"),
-        super::history::of_node(api, &name)
+        super::timeline::of_node(api, &name)
     );
     let (details, health) = (details?, health?);
     let name = text(&details["name"]);

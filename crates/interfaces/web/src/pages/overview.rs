@@ -88,7 +88,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         (checklist)
         section.card #events {
             .heading { h2 { (t("Recent events")) } }
-            (super::history::of_cluster(&events))
+            (super::timeline::of_cluster(&events))
         }
     };
     Ok(Page::new(t("Overview"), body).live(1))

@@ -226,8 +226,8 @@ impl Agent {
                 InspectImage { owner, source } => self.library.poll_task(member, owner, ImageTask::Open(source)).await,
                 RunImageTask { owner, task } => self.library.poll_task(member, owner, *task).await,
                 PinImages { owner, sources } => self.library.pin_images(member, owner, sources).await,
-                CheckSourceFiles { source } => crate::repositories::sources::check_files(member, &source).await,
-                CheckConverter { is_windows } => crate::library::check_converter(member, is_windows).await,
+                CheckSourceFiles { source } => crate::backups::sources::check_files(member, &source).await,
+                CheckConverter { is_windows } => crate::image::check_converter(member, is_windows).await,
                 Images => self.library.held_images(member).await,
 
                 GuestLoads => Ok(self.observer.load().present()),
@@ -292,31 +292,31 @@ impl Agent {
                 OpenCapture { capture, disks } => self.captures.open(capture, &disks).await,
                 EndCapture { id } => self.captures.end(id, None).await,
 
-                AbsentBackupDisks => Ok(crate::repositories::absent_disks(member)),
-                UnmountedDisks => crate::repositories::unmounted::list().await,
+                AbsentBackupDisks => Ok(crate::backups::absent_disks(member)),
+                UnmountedDisks => crate::backups::unmounted::list().await,
                 OpenRepository { repository, create } => self.repositories.init(member, &repository, create).await,
                 ListBackups { repository, damage_of, poll, must_be_complete } => {
                     self.repositories.list_backups(member, &repository, damage_of, poll, must_be_complete).await
                 },
-                AuditBackups { repository } => crate::repositories::receipts::audit(member, &repository).await,
-                MeasureBackupTarget { repository } => crate::repositories::measure(member, &repository).await,
+                AuditBackups { repository } => crate::backups::receipts::audit(member, &repository).await,
+                MeasureBackupTarget { repository } => crate::backups::measure(member, &repository).await,
                 AdoptBackups { repository, accepts_loss } => {
-                    crate::repositories::receipts::adopt(member, &repository, accepts_loss).await
+                    crate::backups::receipts::adopt(member, &repository, accepts_loss).await
                 },
                 SetStandIn { repository, is_needed } => {
-                    crate::repositories::receipts::set_stand_in(member, &repository, is_needed).await
+                    crate::backups::receipts::set_stand_in(member, &repository, is_needed).await
                 },
                 ReadInstanceLists { repository, until } => {
-                    crate::repositories::read_instance_lists(member, &repository, until).await
+                    crate::backups::read_instance_lists(member, &repository, until).await
                 },
                 WriteInstanceList { repository, list } => {
-                    crate::repositories::write_instance_list(member, &repository, *list).await
+                    crate::backups::write_instance_list(member, &repository, *list).await
                 },
                 ListPromotions { repository } => self.repositories.list_promotions(member, &repository).await,
                 MarkPromotions { repository, promotions } => {
                     self.repositories.mark_promotions(member, &repository, promotions).await
                 },
-                FindBackup { repository, backup } => crate::repositories::find_backup(member, &repository, backup).await,
+                FindBackup { repository, backup } => crate::backups::find_backup(member, &repository, backup).await,
                 ReadBackupManifest { repository, backup } => {
                     self.repositories.read_backup_manifest(member, &repository, backup).await
                 },
@@ -328,7 +328,7 @@ impl Agent {
                 },
                 SavePicture { instance, job, run } => self.repositories.save_picture(member, instance, job, run).await,
                 ReadPicture { instance, job } => {
-                    crate::repositories::Repositories::read_picture(member, instance, job).await
+                    crate::backups::Repositories::read_picture(member, instance, job).await
                 },
                 MountBackup { repository, backup } => self.repositories.mount_backup(member, &repository, backup).await,
                 AttachBackup { repository, backup, disks, run } => {

@@ -12,6 +12,7 @@ use protocol::health::StartTrial;
 
 pub use self::updates::run_guard_updates;
 use crate::SharedProbes;
+use crate::backups::Repositories;
 use crate::capture::Captures;
 use crate::config::Config;
 use crate::copier::Copier;
@@ -19,16 +20,15 @@ use crate::disks::Disks;
 use crate::ft::Sessions;
 use crate::guests::Guests;
 use crate::hypervisors::Hypervisors;
+use crate::image::Library;
 use crate::inspector::Inspector;
 use crate::lease::Lease;
-use crate::library::Library;
 use crate::machines::Machines;
 use crate::machines::firewall::Firewall;
 use crate::member::Member;
 use crate::migration::Migrations;
 use crate::networks::Networks;
 use crate::observer::Observer;
-use crate::repositories::Repositories;
 
 /// The parts of this node. They last as long as the daemon, whether or not the node is in a cluster.
 pub struct Agent {
@@ -126,7 +126,7 @@ pub async fn run_upkeep(member: Arc<Member>, agent: Arc<Agent>) {
         crate::disks::pools::watch(&member, disks, probes),
         crate::disks::stalls::watch(&member, disks, probes),
         crate::drives::watch(&member, config, probes),
-        crate::repositories::sources::serve(&member, &config.run_dir),
+        crate::backups::sources::serve(&member, &config.run_dir),
         crate::observer::health_checks::run(&member, observer, probes),
         crate::observer::neighbours::run(&member, observer, probes),
         crate::observer::file_systems::watch(&member, observer, probes),

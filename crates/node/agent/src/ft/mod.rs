@@ -8,7 +8,7 @@
 
 mod primary;
 mod restart;
-mod standby;
+mod standby_vms;
 mod suspension;
 #[cfg(test)]
 mod tests;
@@ -27,7 +27,7 @@ use protocol::agent::{FtStatistics, FtSupport};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use self::standby::{PATH, StandbyRequest};
+pub use self::standby_vms::{PATH, StandbyRequest};
 use self::suspension::Suspensions;
 use crate::config::Config;
 use crate::disks::Disks;
@@ -58,7 +58,7 @@ pub struct Sessions {
     /// Signals that one of those records was removed.
     ended: watch::Sender<()>,
     suspensions: Suspensions,
-    /// A [`standby::Record`] for each reserved run.
+    /// A [`standby_vms::Record`] for each reserved run.
     standbys: Records,
     /// Serializes the creation, loading and removal of each standby VM.
     standby_locks: RunLocks,
@@ -100,7 +100,7 @@ pub async fn protect(member: Arc<Member>, sessions: Arc<Sessions>, authority: Bo
         async move {
             match task {
                 Task::Primary(vm) => primary::run(&context, &vm).await,
-                Task::Standby(vm) => standby::run(&context, &vm).await,
+                Task::Standby(vm) => standby_vms::run(&context, &vm).await,
             }
         }
     };
@@ -127,7 +127,7 @@ impl Context {
         for primary::Record { vm, .. } in self.sessions.primaries.all() {
             primaries.insert(vm.run, vm);
         }
-        for standby::Record { vm, .. } in self.sessions.standbys.all() {
+        for standby_vms::Record { vm, .. } in self.sessions.standbys.all() {
             standbys.insert(vm.run, vm);
         }
         primaries.into_values().map(Task::Primary).chain(standbys.into_values().map(Task::Standby)).collect()

@@ -9,7 +9,7 @@ use protocol::agent::{FtSupport, Hardware, PluggedDisk, Slot};
 use super::Vm;
 use super::primary::hardware_refusal;
 use super::restart::Restarts;
-use super::standby::{Fate, check_support};
+use super::standby_vms::{Fate, check_support};
 use super::suspension::Suspensions;
 
 #[test]

@@ -25,7 +25,7 @@ use protocol::{ErrorCode, Failure};
 use crate::config::Config;
 use crate::disks::Disks;
 use crate::hypervisors::Hypervisors;
-use crate::library::Library;
+use crate::image::Library;
 use crate::records::Records;
 
 /// The builder of this node's machines.

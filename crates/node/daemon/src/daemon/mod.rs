@@ -228,7 +228,7 @@ impl Daemon {
         let upkeep = agent::run_upkeep(member.clone(), self.agent.clone());
         STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", upkeep));
         STATE_POOL.spawn_in(&mut duties, self.essential("monitoring health", master::health::monitor(control.clone())));
-        let images = agent::library::run_library_sync(member.clone(), self.agent.library.clone());
+        let images = agent::image::run_library_sync(member.clone(), self.agent.library.clone());
         duties.spawn(self.essential("fetching images", images));
         duties.spawn(self.essential("relaying backups", agent::backup_relay::run(member.clone())));
         let networks = agent::networks::run(member.clone(), self.agent.networks.clone());

@@ -183,7 +183,7 @@ requests! {
         since: Option<model::Timestamp>,
         /// Also list the single outages.
         outages: bool,
-    } -> Vec<crate::uptime::Uptime>
+    } -> Vec<crate::availability::Uptime>
         [role: Read, grant: Read, command: "instance uptime",
          writes: false, destroys: false, secrets: None, paths: None, audit: ("uptime"), names: Instances(names),
          limits: limits::patterns(names)];

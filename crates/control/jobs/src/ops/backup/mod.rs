@@ -1,5 +1,6 @@
 //! Backups in a repository: making, verifying, restoring and removing them.
 
+pub mod boot_test;
 mod expiry;
 pub mod forget;
 mod gaps;
@@ -19,5 +20,4 @@ mod space;
 pub mod standby;
 mod suspicions;
 pub mod tally;
-pub mod verify_boot;
 mod writing;

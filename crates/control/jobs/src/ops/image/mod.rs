@@ -2,11 +2,11 @@
 //! unlisted files by themselves. So neither opcode has anything to roll back.
 
 pub mod disks;
+pub mod fill;
 pub mod guest;
 pub mod import;
 pub mod os_image;
 mod source;
-pub mod start_now;
 pub mod task;
 
 use futures::future::join_all;

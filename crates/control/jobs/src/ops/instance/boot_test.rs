@@ -11,7 +11,7 @@ use protocol::op::{InstanceClone, InstanceCreate, InstanceTestBoot};
 
 use crate::context::{Context, Halt, HaltExt};
 use crate::locks::LockSet;
-use crate::ops::backup::verify_boot::{boot_and_remove, check_timeout, has_outcome, temporary_name};
+use crate::ops::backup::boot_test::{boot_and_remove, check_timeout, has_outcome, temporary_name};
 use crate::ops::snapshot::clone;
 use crate::ops::wrong_state;
 

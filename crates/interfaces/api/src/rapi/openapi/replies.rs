@@ -1,7 +1,7 @@
 //! The schemas of successful replies.
 
+use protocol::availability::Uptime;
 use protocol::events::EventPage;
-use protocol::uptime::Uptime;
 use protocol::users::{InstanceRights, UserReport};
 use protocol::wire::{Field, NodeStatus, RequestId, Resource, Table};
 use query::fields;

@@ -8,13 +8,13 @@
 //! *staging instance* while they are written, and the old ones, which may be lost, are never opened.
 
 pub mod config;
+pub mod fill;
 pub(super) mod nodes;
 pub(super) mod plan;
 mod prefill;
 mod projects;
 pub mod restrictions;
 pub(super) mod saved_config;
-pub mod start_now;
 
 use std::collections::BTreeSet;
 
@@ -295,7 +295,7 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan, also: Vec<Command
         }
     };
     if op.start_now {
-        return Box::pin(start_now::begin(ctx, op, plan, add, also)).await;
+        return Box::pin(fill::begin(ctx, op, plan, add, also)).await;
     }
     let capture = Box::pin(prefill::begin(ctx, plan)).await?;
     ctx.commit(ADD, add).await?;

@@ -128,7 +128,7 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
         .into());
     }
     if op.start_now {
-        super::start_now::prepare(ctx, op, &mut plan).await?;
+        super::fill::prepare(ctx, op, &mut plan).await?;
     }
     Ok(plan)
 }

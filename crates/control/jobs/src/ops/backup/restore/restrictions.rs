@@ -7,7 +7,7 @@ use model::{Instance, State};
 use protocol::Opcode;
 use protocol::op::ReplaceMode;
 
-use super::start_now::check_reach;
+use super::fill::check_reach;
 use crate::context::{Context, Halt};
 use crate::ops::names::affected_instances;
 use crate::ops::{find_node, wrong_state};

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Batches, copy_of, find_all, join, start_all, start_order, undo};
 use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
-use crate::ops::backup::verify_boot;
-use crate::ops::backup::verify_boot::result::Tested;
+use crate::ops::backup::boot_test;
+use crate::ops::backup::boot_test::result::Tested;
 use crate::ops::instance::{current_run, find_id};
 use crate::ops::network::preflight::check_servers;
 use crate::ops::snapshot::has_snapshots;
@@ -56,7 +56,7 @@ pub async fn run(ctx: &Context, op: StandbyTest) -> Result<BTreeMap<String, Boot
     }
     if failures.is_empty() && !unproven.is_empty() {
         let what = format!("the copy of {}", unproven.join(", and of "));
-        return Err(verify_boot::unproven(ctx, &what, "repeat the test with --keep and look at its console").into());
+        return Err(boot_test::unproven(ctx, &what, "repeat the test with --keep and look at its console").into());
     }
     if failures.is_empty() {
         return ctx.log("The test has passed, and its changes are discarded").await.map(|()| result);
@@ -87,7 +87,7 @@ async fn record(
 }
 
 async fn check(ctx: &Context, op: &StandbyTest) -> Result<Plan, Halt> {
-    verify_boot::check_timeout(op.timeout)?;
+    boot_test::check_timeout(op.timeout)?;
     if op.keep_s > MAX_KEEP_S {
         return Err(wrong_input("A test can keep its guests running for at most a day").into());
     }
@@ -105,7 +105,7 @@ async fn check(ctx: &Context, op: &StandbyTest) -> Result<Plan, Halt> {
     }
     if state.level >= Level::BOOT_TESTS {
         let names = Vec::from_iter(op.instance_names.iter().map(String::as_str));
-        verify_boot::memory::check(ctx, &names).await?;
+        boot_test::memory::check(ctx, &names).await?;
     }
     // The isolation needs the same table of nftables as DHCP.
     check_servers(ctx, NetworkFeature::Dhcp).await?;
@@ -129,7 +129,7 @@ async fn boot(ctx: &Context, op: &StandbyTest, plan: &Plan) -> Result<Outcomes, 
     let watches = op.instance_names.iter().zip(&plan.copies).map(|(name, id)| async move {
         let outcome = match not_started.get(name) {
             Some(failure) => Err(failure.clone()),
-            None => verify_boot::watch(ctx, name, BootWatch::new(op.timeout)).await.caught()?,
+            None => boot_test::watch(ctx, name, BootWatch::new(op.timeout)).await.caught()?,
         };
         record(ctx, *id, began, &outcome).await?;
         Ok((name.clone(), outcome))

@@ -19,7 +19,7 @@ use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::common::volumes::{self, StoredDisk};
 use crate::ops::common::{attachment, mirrors, private, scripts};
 use crate::ops::export::{self, Exported, import};
-use crate::ops::image::{self, os_image, start_now};
+use crate::ops::image::{self, fill, os_image};
 use crate::ops::project::joining;
 
 /// Name of the step that records the planned instance.
@@ -61,7 +61,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Vec<String>, Ha
             CreateMode::Import => plan::check_saved(ctx, &complete).await?,
         };
         if op.start_now {
-            start_now::check(&ctx.state(), &op, &instance)?;
+            fill::check(&ctx.state(), &op, &instance)?;
         }
         image::guest::check(ctx, &op, &instance).await.map(|()| instance)
     };
@@ -71,7 +71,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Vec<String>, Ha
         if let Some((node, _)) = &source {
             import::end_fetch(ctx, &instance, *node).await?;
         }
-        let planned = start_now::planned(ctx)?.or(image::guest::planned(ctx)?);
+        let planned = fill::planned(ctx)?.or(image::guest::planned(ctx)?);
         return undo(ctx, &op, &planned.unwrap_or(instance), failure).await;
     }
     if op.start {
@@ -118,9 +118,8 @@ async fn build(
 ) -> Result<(), Halt> {
     let instance = image::disks::download(ctx, op, instance).await?;
     let (instance, preparation) = image::guest::plan(ctx, op, instance).await?;
-    let instance = &if op.start_now { start_now::plan(ctx, instance).await? } else { instance };
-    let fill =
-        if op.start_now && !ctx.is_done("add") { Some(start_now::begin(ctx, op, instance).await?) } else { None };
+    let instance = &if op.start_now { fill::plan(ctx, instance).await? } else { instance };
+    let fill = if op.start_now && !ctx.is_done("add") { Some(fill::begin(ctx, op, instance).await?) } else { None };
     for (index, disk) in instance.disks.iter().enumerate() {
         let content = disk.role.map(|role| format!(", for {}", role.content())).unwrap_or_default();
         ctx.log(format!("* disk {index}, size {}{content}", size(disk.size_mib as f64, Units::Human))).await?;

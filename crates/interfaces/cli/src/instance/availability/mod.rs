@@ -4,8 +4,8 @@ mod csv;
 
 use clap::Args;
 use jiff::tz::TimeZone;
+use protocol::availability::{OutageReport, Uptime};
 use protocol::format::date_time;
-use protocol::uptime::{OutageReport, Uptime};
 use protocol::wire::requests;
 
 use crate::error::Error;

@@ -4,8 +4,8 @@
 use jiff::tz::TimeZone;
 use model::Timestamp;
 use model::availability::Cause;
+use protocol::availability::Uptime;
 use protocol::format::date_time;
-use protocol::uptime::Uptime;
 
 use super::{each_outage, percent, status};
 

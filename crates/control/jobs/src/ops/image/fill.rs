@@ -10,7 +10,7 @@ use protocol::op::{CreateMode, ImageSource, InstanceCreate};
 
 use super::{guest, task};
 use crate::context::{Context, Halt};
-use crate::ops::backup::restore::start_now as filling;
+use crate::ops::backup::restore::fill as filling;
 use crate::ops::common::deferred::nodes_with_storage;
 use crate::ops::common::task::owner;
 use crate::ops::wrong_input;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::availability::{Availability, Outage};
 use model::limits::REPORTED_OUTAGES;
 use model::{Instance, State, Timestamp};
+use protocol::availability::{Downtime, OutageReport, TakeoverTimes, Uptime};
 use protocol::format::natural_cmp;
-use protocol::uptime::{Downtime, OutageReport, TakeoverTimes, Uptime};
 use protocol::{ErrorCode, Failure};
 
 /// Reports on the named instances, or on all, from `since` or from the start of their records.
