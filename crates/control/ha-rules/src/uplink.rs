@@ -98,7 +98,7 @@ impl Uplinks {
         }
         // Not limited by `tried`: a node can become the gateway node after it has lost its uplink.
         let is_stranded = state.gateway_node().is_some_and(|node| lost.contains(&node));
-        if is_stranded && !self.broken.is(Mutant::GatewayStaysWithoutUplink) {
+        if is_stranded {
             let able = |id: &NodeId| state.nodes.get(id).is_some_and(|node| is_available(node) && node.vm_capable);
             moves.gateway = connected.iter().copied().filter(able).find_map(|node| state.live(node));
         }

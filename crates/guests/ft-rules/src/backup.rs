@@ -137,8 +137,7 @@ impl<D, C> Backup<D, C> {
         }
         if self.doubt.is_none() {
             self.log_bytes += size(&old);
-            let barrier = fua && !self.broken.is(Mutant::FuaIsNoBarrier);
-            self.log.push(Record { seq: position.seq, old, barrier });
+            self.log.push(Record { seq: position.seq, old, barrier: fua });
         }
     }
 
@@ -163,7 +162,7 @@ impl<D, C> Backup<D, C> {
     /// Takes a complete checkpoint (F6). Only after success may the caller send `Stored`, and feed the standby VM.
     pub fn store(&mut self, number: u64, positions: &Positions, checkpoint: C) -> Result<(), Doubt> {
         if self.is_sealed {
-            return if self.broken.is(Mutant::StoresAfterSeal) { Ok(()) } else { Err(Doubt::Ended) };
+            return Err(Doubt::Ended);
         }
         if number != self.stored + 1 || !positions.keys().eq(self.session.disks.keys()) {
             self.discard(Doubt::Failed("a checkpoint is out of order, or names other disks".into()));
@@ -179,7 +178,7 @@ impl<D, C> Backup<D, C> {
     /// Stops storing checkpoints, if `state` shows this session's takeover (F9). Writes are still recorded, because
     /// some may be in flight until the disks are promoted.
     pub fn seal(&mut self, state: &State) -> Result<(), Doubt> {
-        if self.session.phase_in(state) != Some(Phase::Resuming) || self.broken.is(Mutant::AlwaysBoots) {
+        if self.session.phase_in(state) != Some(Phase::Resuming) {
             self.discard(Doubt::Ended);
         }
         self.is_sealed = true;
@@ -196,15 +195,12 @@ impl<D, C> Backup<D, C> {
         let checkpoint = if self.is_sealed { self.checkpoint.take() } else { None };
         self.discard(Doubt::Ended);
         let checkpoint = checkpoint.ok_or(Doubt::NoCheckpoint)?;
-        if self.broken.is(Mutant::NoRewind) {
-            log.clear();
-        }
         if self.broken.is(Mutant::RewindDiskByDisk) {
             log.sort_by_key(|record| record.old.disk);
         }
         let (mut rewind, mut unflushed) = (Vec::new(), BTreeSet::new());
         for record in log.into_iter().rev() {
-            if record.barrier && !unflushed.is_empty() && !self.broken.is(Mutant::RewindWithoutFlush) {
+            if record.barrier && !unflushed.is_empty() {
                 rewind.push(RewindStep::Flush(std::mem::take(&mut unflushed)));
             }
             unflushed.insert(record.old.disk);

@@ -9,8 +9,6 @@ pub enum Mutant {
     HoldsFromFirstAck,
     /// F4: frames leave without a lease.
     ReleasesWithoutLease,
-    /// F5: a write with FUA is followed by no barrier.
-    FuaIsNoBarrier,
     /// F7: a full undo log skips writes.
     UndoWithGap,
     /// F8: frames leave when the primary gives up, before that is committed.
@@ -19,18 +17,8 @@ pub enum Mutant {
     ReleasesAfterTakeover,
     /// F8: the timeout also runs between checkpoints.
     TimerRunsWhileIdle,
-    /// F9: a sealed backup still confirms checkpoints.
-    StoresAfterSeal,
-    /// F9: the guest never resumes.
-    AlwaysBoots,
-    /// F10: the disks keep the writes after the checkpoint.
-    NoRewind,
-    /// F10: the rewind ignores barriers.
-    RewindWithoutFlush,
     /// F10: one disk is rewound after the other.
     RewindDiskByDisk,
-    /// F11: a cut waits for no checkpoint.
-    TakenBeforeStored,
 }
 
 /// The injected mutant, if any.

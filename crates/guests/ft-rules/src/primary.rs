@@ -146,7 +146,7 @@ impl<F> Primary<F> {
     /// Asks for a checkpoint that begins after this call, and returns its number for [`Self::is_final`] (F11).
     pub fn request_checkpoint(&mut self, now: Duration) -> u64 {
         self.schedule.awaited(now);
-        self.requested = if self.begun == 0 || self.broken.is(Mutant::TakenBeforeStored) { 0 } else { self.begun + 1 };
+        self.requested = if self.begun == 0 { 0 } else { self.begun + 1 };
         self.requested
     }
 

@@ -87,6 +87,8 @@ pub enum Flaw {
     ExemptKeepsSession,
     /// F3: the write positions are read when the guest runs again.
     PositionAfterResume,
+    /// F5: a write with FUA is followed by no barrier.
+    FuaIsNoBarrier,
     /// F6: the standby VM gets the memory of a checkpoint that is not complete.
     FeedsPartialCheckpoint,
     /// F7: the undo log ignores a copy into its replica.
@@ -95,12 +97,22 @@ pub enum Flaw {
     RestartTrustsView,
     /// F9: the undo log is read before the disks are promoted.
     RewindBeforeDrain,
+    /// F9: a sealed backup still confirms checkpoints.
+    StoresAfterSeal,
+    /// F9: the guest never resumes.
+    AlwaysBoots,
     /// F10: the rewind writes to the backing device, and not through the mirror.
     RewindBeneathMirror,
+    /// F10: the disks keep the writes after the checkpoint.
+    NoRewind,
+    /// F10: the rewind ignores barriers.
+    RewindWithoutFlush,
     /// F11: a cut is final when its session is gone, even by a takeover.
     TakenAfterTakeover,
     /// F11: the disks are cut before their rewind has finished.
     CutsWhileResuming,
+    /// F11: a cut waits for no checkpoint.
+    TakenBeforeStored,
     /// F12: the takeover from a live node ends the session.
     DeposeEndsSession,
 }

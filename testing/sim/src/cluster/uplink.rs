@@ -51,19 +51,19 @@ fn play(phases: &[Phase<'_>], uses_direct_link: bool, mutant: Option<Mutant>) ->
         try_pass(world, SECOND).unwrap();
         disturbed |= !world.has_lease(0) || !world.has_lease(1);
         let reached = |from| (0..3).filter(|to| on_switch(from, *to)).map(node_id).collect::<BTreeSet<_>>();
-        step(world, &mut uplinks, &(0..2).map(|server| (node_id(server), reached(server))).collect());
+        step(world, &mut uplinks, &(0..2).map(|server| (node_id(server), reached(server))).collect(), mutant);
     }
     let master = (0..2).find(|node| world.machines[*node].has_master_ip);
     let gateway = world.raft.state.gateway_node().map(index);
     Outcome { migrations: world.tally.migrations, master, gateway, disturbed: disturbed || world.tally.takeovers > 0 }
 }
 
-fn step(world: &mut World, uplinks: &mut Uplinks, probes: &Probes) {
+fn step(world: &mut World, uplinks: &mut Uplinks, probes: &Probes, mutant: Option<Mutant>) {
     let moves = uplinks.step(std::time::Duration::from_micros(world.now), probes, &world.raft.state);
     for (instance, _) in moves.instances {
         submit(world, disk_named(instance), json!({"OP_ID": "OP_INSTANCE_MIGRATE"}));
     }
-    if let Some(to) = moves.gateway {
+    if let Some(to) = moves.gateway.filter(|_| mutant != Some(Mutant::GatewayStaysWithoutUplink)) {
         super::operator::submit(world, Command::MoveGateway { to });
     }
     if let Some(next) = moves.master {

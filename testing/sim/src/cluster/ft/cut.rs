@@ -56,12 +56,12 @@ impl World {
             let continues = self.assigned_runs(node).contains(&run);
             return require(continues || self.plan.has(Flaw::TakenAfterTakeover), "its run has ended");
         };
-        let id = session.id;
+        let (id, is_hasty) = (session.id, self.plan.has(Flaw::TakenBeforeStored));
         let is_final = self.disk_process(node).is_some_and(|process| {
             let Some(sender) = process.sender.as_mut().filter(|sender| sender.session.id == id) else { return false };
             let checkpoint = process.cuts.entry(snapshot).or_default().checkpoints.entry(id);
             let checkpoint = *checkpoint.or_insert_with(|| sender.primary.request_checkpoint(now));
-            sender.primary.is_final(checkpoint)
+            is_hasty || sender.primary.is_final(checkpoint)
         });
         self.poll_sender(node);
         self.tally.final_cuts += u64::from(is_final);

@@ -1,6 +1,6 @@
 //! The receiver, which executes the decisions of [`Backup`]: it feeds the standby VM, logs old data, and rewinds.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use ft_rules::{Backup, Doubt, OldData, RewindStep};
 use mirror::engine::{Io, IoId};
@@ -63,9 +63,20 @@ impl Receiver {
         self.session.id == session.id && self.stage == Stage::Storing && self.backup.doubt().is_none()
     }
 
-    fn begin_rewind(&mut self) -> Result<usize, Doubt> {
+    fn begin_rewind(&mut self, flaw: Option<Flaw>) -> Result<usize, Doubt> {
         self.stage = Stage::Done;
-        let resume = self.backup.take()?;
+        let mut resume = self.backup.take()?;
+        if flaw == Some(Flaw::NoRewind) {
+            resume.rewind.clear();
+        } else if flaw == Some(Flaw::RewindWithoutFlush) {
+            let mut all = BTreeSet::new();
+            resume.rewind.retain_mut(|step| {
+                let RewindStep::Flush(disks) = step else { return true };
+                all.append(disks);
+                false
+            });
+            resume.rewind.push(RewindStep::Flush(all));
+        }
         self.stage = Stage::Rewinding { device_state: resume.checkpoint };
         for step in resume.rewind {
             match step {
@@ -123,7 +134,7 @@ impl World {
             (Io::Write { range, fua, .. }, Some(write)) => {
                 let (len, content) = (range.len + receiver.ballast, store.backing.cache[units(*range)].to_vec());
                 let old = OldData { disk: disk_id(disk), offset: range.offset, len, content };
-                receiver.backup.write(position(write), old, *fua);
+                receiver.backup.write(position(write), old, *fua && !self.plan.has(Flaw::FuaIsNoBarrier));
             }
             (Io::Copy { .. }, _) if self.plan.has(Flaw::CopyKeepsLog) => {}
             (Io::Write { .. } | Io::Copy { .. }, _) => receiver.backup.discard(Doubt::ForeignWrite),
@@ -135,6 +146,7 @@ impl World {
 
     pub(super) fn receiver_input(&mut self, node: usize, id: RunId, input: Input) {
         let has_standby = self.machines[node].guests.contains_key(&id);
+        let ignores_seal = self.plan.has(Flaw::StoresAfterSeal);
         let Some(receiver) = self.receiver_of(node, id) else { return };
         if !has_standby {
             receiver.backup.discard(Doubt::Failed("the standby VM has exited".into()));
@@ -155,7 +167,9 @@ impl World {
                 return;
             }
             (Input::Checkpoint(Checkpoint { number, positions, device_state }), _) => {
-                match receiver.backup.store(number, &positions, device_state) {
+                let is_faked = ignores_seal && receiver.stage != Stage::Storing;
+                let stored = if is_faked { Ok(()) } else { receiver.backup.store(number, &positions, device_state) };
+                match stored {
                     Ok(()) => {
                         self.feed_standby(node, id);
                         self.receiver_of(node, id).into_iter().for_each(|receiver| receiver.partial = None);
@@ -187,15 +201,20 @@ impl World {
         require(!is_protected || self.machines[node].guests.contains_key(&run), "its VM has died")?;
         self.wait_for_disk_process(node)?;
         let is_promoted = self.wait_for_disks(node, INSTANCE, run).is_ok() || self.plan.has(Flaw::RewindBeforeDrain);
+        let flaw =
+            [Flaw::AlwaysBoots, Flaw::NoRewind, Flaw::RewindWithoutFlush].into_iter().find(|flaw| self.plan.has(*flaw));
         let Some(receiver) = self.receiver_of(node, run) else { return Ok(()) };
         if matches!(receiver.stage, Stage::Listening | Stage::Storing) {
+            if flaw == Some(Flaw::AlwaysBoots) {
+                receiver.backup.discard(Doubt::Ended);
+            }
             // `take` reports the same doubt.
             drop(receiver.backup.seal(&state));
             receiver.stage = Stage::Sealed;
         }
         let is_done = receiver.stage == Stage::Done;
         if receiver.stage == Stage::Sealed && is_promoted {
-            let requests = receiver.begin_rewind();
+            let requests = receiver.begin_rewind(flaw);
             self.note(|| format!("node {node}: session {run}: requests of the rewind: {requests:?}"));
             let requests = requests.unwrap_or_default() as u64;
             self.tally.rewinds += u64::from(requests > 0);

@@ -302,12 +302,12 @@ mutants! {
     releases_after_takeover: ft_mutant = Mutant::ReleasesAfterTakeover, I18, two_replicas, only_the_vm_dies;
     restart_trusts_view: flaw = Flaw::RestartTrustsView, I18, two_replicas,
         the_primary_restarts_with_a_state_from_before_the_session;
-    stores_after_seal: ft_mutant = Mutant::StoresAfterSeal, I18, two_replicas, a_checkpoint_arrives_after_the_resume;
-    taken_before_stored: ft_mutant = Mutant::TakenBeforeStored, I18, two_replicas, a_cut_waits_through_a_takeover;
+    stores_after_seal: flaw = Flaw::StoresAfterSeal, I18, two_replicas, a_checkpoint_arrives_after_the_resume;
+    taken_before_stored: flaw = Flaw::TakenBeforeStored, I18, two_replicas, a_cut_waits_through_a_takeover;
     taken_after_takeover: flaw = Flaw::TakenAfterTakeover, I18, three_replicas, a_cut_waits_through_a_takeover;
     cuts_while_resuming: flaw = Flaw::CutsWhileResuming, I18, two_replicas, a_cut_is_requested_during_the_rewind;
 
-    no_rewind: ft_mutant = Mutant::NoRewind, I19, two_replicas, power_fails_long_after_a_checkpoint;
+    no_rewind: flaw = Flaw::NoRewind, I19, two_replicas, power_fails_long_after_a_checkpoint;
     undo_with_gap: ft_mutant = Mutant::UndoWithGap, I19, two_replicas, the_undo_log_is_full;
     position_after_resume: flaw = Flaw::PositionAfterResume, I19, two_replicas, power_fails;
     rewind_before_drain: flaw = Flaw::RewindBeforeDrain, I19, two_replicas, a_write_arrives_after_the_seal;
@@ -315,11 +315,11 @@ mutants! {
     feeds_partial_checkpoint: flaw = Flaw::FeedsPartialCheckpoint, I19, two_replicas, power_fails_within_a_transfer;
     rewind_beneath_mirror: flaw = Flaw::RewindBeneathMirror, I19, three_replicas, power_fails_long_after_a_checkpoint;
 
-    rewind_without_flush: ft_mutant = Mutant::RewindWithoutFlush, I20, two_replicas, power_fails_long_after_a_checkpoint;
-    fua_is_no_barrier: ft_mutant = Mutant::FuaIsNoBarrier, I20, two_replicas, power_fails_long_after_a_checkpoint;
+    rewind_without_flush: flaw = Flaw::RewindWithoutFlush, I20, two_replicas, power_fails_long_after_a_checkpoint;
+    fua_is_no_barrier: flaw = Flaw::FuaIsNoBarrier, I20, two_replicas, power_fails_long_after_a_checkpoint;
     rewind_disk_by_disk: ft_mutant = Mutant::RewindDiskByDisk, I20, two_replicas, power_fails_long_after_a_checkpoint;
 
-    always_boots: ft_mutant = Mutant::AlwaysBoots, liveness, three_replicas, power_fails;
+    always_boots: flaw = Flaw::AlwaysBoots, liveness, three_replicas, power_fails;
     depose_ends_session: flaw = Flaw::DeposeEndsSession, liveness, three_replicas, only_the_vm_dies;
     timer_runs_while_idle: ft_mutant = Mutant::TimerRunsWhileIdle, liveness, two_replicas, the_guest_is_idle;
     exempt_keeps_session: flaw = Flaw::ExemptKeepsSession, liveness, with_exemptions,
