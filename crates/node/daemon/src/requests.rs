@@ -38,7 +38,14 @@ pub(crate) struct Forwarded {
 }
 
 /// Handles a request that this node received.
-pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
+pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) -> Result<Answer, Failure> {
+    let asked = match &mut request {
+        Request::Restricted { inner, .. } => &mut **inner,
+        request => request,
+    };
+    if let Request::Submit(job) | Request::Try(job) | Request::Preview(job) = asked {
+        job.ops.iter_mut().for_each(jobs::ops::resolve_automatic_addresses);
+    }
     match request {
         Request::Restricted { grantee, inner } => Box::pin(restricted::answer(control, grantee, *inner, user)).await,
         request => answer_unrestricted(control, request, user).await,

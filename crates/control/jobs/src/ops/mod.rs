@@ -38,6 +38,7 @@ pub use self::disk::replicas::expand_opcode;
 pub use self::image::{conceal_urls, separate_credentials};
 pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
+pub use self::instance::nics::resolve_automatic_addresses;
 pub use self::instance::{current_run, omitted, stop_call, stop_margin};
 pub use self::names::resolve_names;
 pub use self::node::encrypted_join_token;

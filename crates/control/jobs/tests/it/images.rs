@@ -270,7 +270,17 @@ fn a_cd_is_added_once_and_booted_without_an_os() {
     lab.run(Opcode::InstanceCreate(create)).unwrap();
     let hvparams = json!(lab.instance("vm1").unwrap().hvparams);
     assert_eq!((&hvparams["cdrom_image_path"], &hvparams["kernel_path"]), (&json!("image:cd"), &json!("")));
+    assert_eq!(hvparams["usb_mouse"], "tablet");
     assert_eq!(contents(&lab), [""]);
+
+    for (change, boot_order) in [
+        (json!({"boot_order": "cdrom", "cdrom2_image_path": "image:cd"}), "cdrom"),
+        (json!({"cdrom_image_path": ""}), "cdrom"),
+        (json!({"cdrom2_image_path": ""}), "disk"),
+    ] {
+        lab.run(op("OP_INSTANCE_SET_PARAMS", json!({"instance_name": "vm1", "hvparams": change}))).unwrap();
+        assert_eq!(json!(lab.instance("vm1").unwrap().hvparams)["boot_order"], boot_order, "{change}");
+    }
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Creating an instance.
 
-use model::{ErrorReason, capabilities, hv_key};
+use model::{ErrorReason, hv_key};
 use protocol::op::{ImageSource, InstanceCreate, NicRequest, OpId};
 use protocol::operation::Operation::Job;
 use serde_json::json;
 
 use super::{cloud_init, devices};
-use crate::forms::definition::Kind::{Choice, Flag, Hidden, Number, Object, Size, Text};
+use crate::forms::definition::Kind::{Choice, Flag, Hidden, Number, Object, Size};
 use crate::forms::definition::{ACTION, Action, Current, Source, bound, field};
 use crate::forms::draft::{Draft, Invalid};
 use crate::forms::parameter::{Parameter, fixed, parameter};
@@ -16,7 +16,6 @@ use crate::values::Values;
 const IMAGE: Parameter = parameter!(InstanceCreate.disks[0].image).spelt("--image");
 const CDROM: Parameter = parameter!(InstanceCreate.cdrom).spelt("--cdrom");
 const OS: Parameter = parameter!(InstanceCreate.os_type).spelt("-o");
-const IP: Parameter = parameter!(InstanceCreate.nics[0].ip);
 
 pub(super) const ALL: &[Action] = &[Action {
     id: "instance-create",
@@ -59,11 +58,7 @@ pub(super) const ALL: &[Action] = &[Action {
         devices::SECOND_CD.hint("Such as the virtio drivers for Windows.").advanced(),
         devices::POOL.sets(parameter!(InstanceCreate.disks[0].pool)).advanced(),
         bound!("vlan", "VLAN", InstanceCreate.nics[0].vlan).optional("").advanced(),
-        field("ip", "IP address", Text)
-            .derives(&[IP])
-            .optional("Automatic")
-            .reasons(&[ErrorReason::AddressInUse])
-            .advanced(),
+        devices::NEW_IP.sets(parameter!(InstanceCreate.nics[0].ip)).reasons(&[ErrorReason::AddressInUse]),
         bound!("node", "Primary node", Object(Source::Servers), InstanceCreate.pnode).optional("Automatic").advanced(),
         bound!("secondary", "Secondary node", Object(Source::Secondaries), InstanceCreate.snode)
             .optional("Automatic")
@@ -84,13 +79,6 @@ pub(super) const ALL: &[Action] = &[Action {
 }];
 
 fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
-    let ip = match values.get("ip").trim() {
-        "" if !values.get("network").is_empty() => "pool",
-        ip => ip,
-    };
-    if !ip.is_empty() {
-        draft.put_text(IP, ip);
-    }
     let hypervisor =
         Some(values.get("hypervisor")).filter(|name| !name.is_empty()).unwrap_or(values.get("default_hypervisor"));
     let mut hvparams = Vec::new();
@@ -102,11 +90,7 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
                 *cloud_init = json!({});
             }
         }
-        Some(("cdrom", name)) => {
-            draft.put_text(CDROM, name);
-            // A browser can't capture the pointer for a relative mouse.
-            hvparams.extend(capabilities::hypervisor(hypervisor).screen.then_some((hv_key!(usb_mouse), "tablet")));
-        }
+        Some(("cdrom", name)) => draft.put_text(CDROM, name),
         Some(("os", name)) => draft.put_text(OS, name),
         _ => {}
     }
@@ -130,8 +114,6 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
     }
     match (values.get("node"), values.get("secondary")) {
         ("", "") => {}
-        // The command line could not express this.
-        ("", _) => return Err(Invalid { field: "node", text: t("Choose the primary node too.").into() }),
         (primary, "") => draft.option("-n", primary.into()),
         (primary, secondary) => draft.option("-n", format!("{primary}:{secondary}")),
     }

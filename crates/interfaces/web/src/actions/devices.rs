@@ -10,10 +10,9 @@ use serde_json::Value;
 use super::instances::{MODIFY, ON_INSTANCE};
 use crate::client::{Client, Error, items, optional, text, texts};
 use crate::forms::choices::{self, Choices};
-use crate::forms::current::is_unchanged;
 use crate::forms::definition::Kind::{Choice, Hidden, Listed, Object, Size};
 use crate::forms::definition::{ARGUMENT, Action, Current, Field, Owner, Source, bound, field};
-use crate::forms::draft::{Draft, Invalid};
+use crate::forms::draft::Invalid;
 use crate::forms::parameter::{fixed, parameter};
 use crate::i18n::t;
 use crate::values::Values;
@@ -27,7 +26,8 @@ const VLAN: Field = bound!("vlan", "VLAN", InstanceSetParams.nics[0].nic.vlan)
     .optional("")
     .hint("7 for one VLAN, or :7:8 for a guest that tags its frames itself.");
 const MAC: Field = bound!("mac", "MAC address", InstanceSetParams.nics[0].nic.mac);
-const IP: Field = bound!("ip", "IP address", InstanceSetParams.nics[0].nic.ip).optional("Automatic");
+const IP: Field = bound!("ip", "IP address", InstanceSetParams.nics[0].nic.ip);
+pub(super) const NEW_IP: Field = IP.optional("Automatic").clears(r#""automatic""#, "automatic").advanced();
 const BRIDGE: Field = bound!("link", "Bridge", InstanceSetParams.nics[0].nic.link).advanced();
 
 const fn cd(name: &'static str, label: &'static str) -> Field {
@@ -121,14 +121,11 @@ pub(super) const ALL: &[Action] = &[
         fields: &[
             NETWORK,
             VLAN,
-            IP.advanced(),
+            NEW_IP,
             MAC.optional("Automatic").advanced(),
             BRIDGE.optional("The cluster's default"),
         ],
-        finish: |values, draft| {
-            if !values.get("network").is_empty() && values.get("ip").trim().is_empty() {
-                draft.put_text(IP.parameter, "pool");
-            }
+        finish: |_, draft| {
             draft.address("--net", "add");
             Ok(())
         },
@@ -144,14 +141,20 @@ pub(super) const ALL: &[Action] = &[
             NETWORK.current("nic.networks.names").clears(r#""none""#, "none"),
             VLAN.current("nic.vlans").clears(r#""""#, ""),
             MAC.current("nic.macs"),
-            IP.current("nic.ips"),
+            IP.current("nic.ips")
+                .clears(r#""none""#, "none")
+                .optional("None")
+                .hint("Enter pool for a free address of the network."),
             BRIDGE.current("nic.links"),
         ],
         current: Current::Load(|api, values| {
             Box::pin(device(api, values, "nic.uuids", "nic.networks.names,nic.vlans,nic.macs,nic.ips,nic.links"))
         }),
         sends_changes_only: true,
-        finish: edit_nic,
+        finish: |values, draft| {
+            draft.address("--net", values.get("uuid"));
+            Ok(())
+        },
         ..MODIFY
     },
     Action {
@@ -176,15 +179,7 @@ pub(super) const ALL: &[Action] = &[
             SECOND_CD
                 .sets(parameter!(InstanceSetParams.hvparams[hv_key!(cdrom2_image_path)]))
                 .current("hv/cdrom2_image_path"),
-            field("boot_order", "", Hidden).current("hv/boot_order").optional(""),
         ],
-        finish: |values, draft| {
-            if values.get("boot_order") == "cdrom" && values.get("image").is_empty() && values.get("drivers").is_empty()
-            {
-                draft.put_text(parameter!(InstanceSetParams.hvparams[hv_key!(boot_order)]), "disk");
-            }
-            Ok(())
-        },
         sends_changes_only: true,
         ..MODIFY
     },
@@ -225,17 +220,6 @@ pub(super) const ALL: &[Action] = &[
 pub(super) const SECOND_CD: Field = cd("drivers", "Second CD");
 pub(super) const POOL: Field = field("pool", "Pool", Listed(|api, _| Box::pin(pools(api)))).optional("Automatic");
 
-fn edit_nic(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
-    // The address that the NIC had in its old network is of no use in another.
-    let needs_address =
-        if is_unchanged(values, "ip") { !is_unchanged(values, "network") } else { values.get("ip").trim().is_empty() };
-    if needs_address {
-        draft.put_text(IP.parameter, if values.get("network").is_empty() { "none" } else { "pool" });
-    }
-    draft.address("--net", values.get("uuid"));
-    Ok(())
-}
-
 /// Returns the element of each of the instance's `lists` that belongs to the form's device.
 async fn device(api: &Client, values: &Values, uuids: &str, lists: &str) -> Result<Value, Error> {
     let instance = api.instance(values.get("name"), &format!("{uuids},{lists}")).await?;
@@ -267,6 +251,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::forms::draft::Draft;
 
     #[test]
     fn a_nic_is_changed_by_its_uuid_and_only_where_it_was_edited() {
@@ -275,7 +260,8 @@ mod tests {
         let shown = shown.map(|pair| format!("{pair}&original-{pair}")).join("&");
         for (edit, nic, option) in [
             ("vlan=", json!({"vlan": ""}), "vlan="),
-            ("network=dmz", json!({"network": "dmz", "ip": "pool"}), "network=dmz,ip=pool"),
+            ("ip=", json!({"ip": "none"}), "ip=none"),
+            ("network=dmz&ip=pool", json!({"network": "dmz", "ip": "pool"}), "network=dmz,ip=pool"),
             ("network=&ip=10.1.0.9", json!({"network": "none", "ip": "10.1.0.9"}), "network=none,ip=10.1.0.9"),
         ] {
             let values = Values::parse(format!("name=vm1&uuid=U&{edit}&{shown}").as_bytes());

@@ -243,13 +243,13 @@ mod tests {
             json!({
                 "instance_name": "web1", "disk_template": "drbd", "beparams": {"vcpus": 2, "memory": 512},
                 "disks": [{"size": 20480, "image": {"from": "library", "name": "debian"}}],
-                "nics": [{"network": "lan", "ip": "pool"}], "cloud_init": {}, "start": true, "name_check": false,
+                "nics": [{"network": "lan", "ip": "automatic"}], "cloud_init": {}, "start": true, "name_check": false,
             })
         );
         assert_eq!(
             command,
             "cardume instance add --no-name-check -B vcpus=2,memory=512m --disk 0:size=20g -t drbd \
-             --net 0:network=lan,ip=pool --image debian web1"
+             --net 0:network=lan,ip=automatic --image debian web1"
         );
     }
 

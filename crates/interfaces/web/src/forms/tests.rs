@@ -148,7 +148,7 @@ async fn a_request_has_what_follows_from_the_input() {
         ("schedule-edit", &[("at", "Thu 23:00")], "/at", json!("Thu 23:00")),
         ("schedule-edit", &[("tags", "")], "/all", json!(true)),
         ("instance-create", &installer, "/hypervisor", Value::Null),
-        ("instance-cdrom", &[("image", "")], "/hvparams/boot_order", json!("disk")),
+        ("instance-cdrom", &[("image", "")], "/hvparams", json!({"cdrom_image_path": ""})),
         ("rule-modify", &[("after", "")], "", json!({"affinity": "together"})),
         ("service-modify", &[("weights", "web1=3")], "", json!({"weights": {"web2": 1}})),
     ] {

@@ -80,9 +80,14 @@ pub async fn complete(ctx: &Context, op: &InstanceCreate) -> Result<InstanceCrea
     }
     // An image has its own kernel. The cluster's default one is for the OS definitions.
     let inherited = state.filled_hvparams(hypervisor, &Default::default());
-    let has_kernel = inherited.get(hv_key!(kernel_path)).and_then(ParamValue::as_text).is_some_and(|it| !it.is_empty());
-    if capabilities::hypervisor(hypervisor).optional_kernel && has_kernel && needs_no_os(op) {
+    let inherits = |name: &str| inherited.get(name).and_then(ParamValue::as_text).is_some_and(|it| !it.is_empty());
+    if capabilities::hypervisor(hypervisor).optional_kernel && inherits(hv_key!(kernel_path)) && needs_no_os(op) {
         planned.hvparams.entry(hv_key!(kernel_path).into()).or_insert(ParamValue::Text(String::new()));
+    }
+    // An installer is used on the screen, and a browser can't capture the pointer for a relative mouse.
+    let uses_screen = op.cdrom.is_some() && capabilities::hypervisor(hypervisor).screen;
+    if uses_screen && state.level >= model::Level::INSTALLER_TABLET && !inherits(hv_key!(usb_mouse)) {
+        planned.hvparams.entry(hv_key!(usb_mouse).into()).or_insert(ParamValue::Text("tablet".into()));
     }
     Ok(planned)
 }

@@ -1,15 +1,32 @@
 //! The CD-ROM images that a parameter change ejects from a running guest, or inserts.
 
-use model::{Instance, ParamValue, Params, State, capabilities};
+use model::params::{BootOrder, HvParams};
+use model::{Instance, ParamValue, Params, State, capabilities, hv_key};
 use placement::CDROMS;
 use protocol::agent::{Device, LiveRun, calls};
+use protocol::op::InstanceSetParams;
 
 use super::current_run;
+use super::modify::overlay;
 use super::omitted::HARDWARE_TIMEOUT;
 use crate::context::{Context, Halt};
 
 pub(super) fn image<'a>(hvparams: &'a Params, drive: &str) -> &'a str {
     hvparams.get(drive).and_then(ParamValue::as_text).unwrap_or_default()
+}
+
+/// Adds `boot_order=disk` to a request that ejects the last CD of an instance which boots from one.
+pub fn with_boot_order(state: &State, instance: &Instance, mut op: InstanceSetParams) -> InstanceSetParams {
+    let mut own = instance.hvparams.clone();
+    overlay(&mut own, &op.hvparams);
+    let next = state.hvparams_of(instance, &own);
+    if CDROMS.into_iter().any(|drive| op.hvparams.contains_key(drive))
+        && CDROMS.into_iter().all(|drive| image(&next, drive).is_empty())
+        && HvParams::decode(&next).boot_order == BootOrder::Cdrom
+    {
+        op.hvparams.entry(hv_key!(boot_order).into()).or_insert(Some(ParamValue::Text("disk".into())));
+    }
+    op
 }
 
 /// Returns the drives of a running guest that the change names and whose image differs from the one in `next`.

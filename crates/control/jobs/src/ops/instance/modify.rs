@@ -158,7 +158,7 @@ enum Plan {
 async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device>, Vec<(String, String)>), Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
-    let op = &super::usb::as_hvparam(&state, instance, op)?;
+    let op = &super::cdroms::with_boot_order(&state, instance, super::usb::as_hvparam(&state, instance, op)?);
     let mut summary = Vec::new();
     let hvdefs = params::hypervisor(&instance.hypervisor).unwrap_or(&[]);
     let hvparams = checked(hvdefs, &op.hvparams).at("hvparams")?;

@@ -5,13 +5,27 @@ use std::collections::BTreeSet;
 use model::network::POOL;
 use model::{Instance, NetworkId, Nic, ParamValue, Params, Rejection, State, params};
 use protocol::op::NicRequest;
-use protocol::{Failure, FailureExt};
+use protocol::{Failure, FailureExt, Opcode};
 
 use crate::context::Context;
 use crate::ops::{network, wrong_input};
 
 /// Maximum number of NICs of an instance (Ganeti's limit).
 const MAX_NICS: usize = 8;
+
+/// Replaces `ip=automatic`: a NIC in a network gets an address from its pool. An omitted address can't mean that, because
+/// in Ganeti it means none. The node that receives the job does this, so the word needs no feature level.
+pub fn resolve_automatic_addresses(op: &mut Opcode) {
+    let nics: Vec<&mut NicRequest> = match op {
+        Opcode::InstanceCreate(op) => op.nics.iter_mut().collect(),
+        Opcode::InstanceMultiAlloc(op) => op.instances.iter_mut().flat_map(|op| &mut op.nics).collect(),
+        Opcode::InstanceSetParams(op) => op.nics.iter_mut().map(|change| &mut change.nic).collect(),
+        _ => return,
+    };
+    for nic in nics.into_iter().filter(|nic| nic.ip.as_deref() == Some("automatic")) {
+        nic.ip = nic.network.as_deref().is_some_and(|name| name != "none").then(|| POOL.to_owned());
+    }
+}
 
 /// Builds the requested NICs, generating MAC addresses where none is given.
 pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Result<Vec<Nic>, Failure> {
@@ -137,6 +151,29 @@ fn free_mac(ctx: &Context, state: &State, network: Option<NetworkId>, taken: &BT
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_automatic_address_is_from_the_pool_if_there_is_a_network() {
+        use serde_json::json;
+
+        for (nic, expected) in [
+            (json!({"ip": "automatic", "network": "lan"}), json!("pool")),
+            (json!({"ip": "automatic", "network": "none"}), json!(null)),
+            (json!({"ip": "automatic"}), json!(null)),
+            (json!({"network": "lan"}), json!(null)),
+            (json!({"ip": "10.0.0.9", "network": "lan"}), json!("10.0.0.9")),
+        ] {
+            let change = json!({"action": "add", "index": -1, "nic": nic});
+            for (id, nic, pointer) in
+                [("OP_INSTANCE_CREATE", &nic, "/nics/0/ip"), ("OP_INSTANCE_SET_PARAMS", &change, "/nics/0/nic/ip")]
+            {
+                let mut op: Opcode =
+                    serde_json::from_value(json!({"OP_ID": id, "instance_name": "vm1", "nics": [nic]})).unwrap();
+                resolve_automatic_addresses(&mut op);
+                assert_eq!(json!(op).pointer(pointer), Some(&expected), "{id}: {nic}");
+            }
+        }
+    }
 
     #[test]
     fn mac_address_must_be_unicast() {

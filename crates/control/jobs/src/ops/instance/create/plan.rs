@@ -343,7 +343,7 @@ pub async fn allocate_nodes(
         return Err(wrong_input("To adopt a volume, name the node that holds it with '-n NODE'").into());
     }
     if op.snode.is_some() {
-        return Err(wrong_input("A secondary node needs a primary one; name both as in '-n NODE:SECONDARY'").into());
+        return Err(wrong_input("A secondary node needs a primary one; name both, or neither").at("pnode").into());
     }
     let disks_mib = op.disks.iter().map(|disk| disk.size).collect();
     let need = Need {
