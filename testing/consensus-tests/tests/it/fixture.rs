@@ -175,7 +175,16 @@ impl Lab {
             logs.push(self.join(&logs[0], node).await);
         }
         logs[0].set_voters(ids(1..=n), HANG_TIMEOUT).await.unwrap();
+        until_equally_electable(&logs).await;
         logs
+    }
+}
+
+/// Waits until each member has the entry that makes them all voters. `set_voters` returns once a majority has it, and a
+/// member that lacks it would lose an election to any other.
+pub async fn until_equally_electable(logs: &[Arc<dyn Log>]) {
+    for log in logs {
+        until(log, |status| !status.joint && status.voters.len() == logs.len()).await;
     }
 }
 

@@ -44,7 +44,9 @@ async fn with_witness(lab: &Lab) -> [Arc<dyn Log>; 3] {
         one.add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
     }
     one.set_voters(ids([1, 2, 3]), HANG_TIMEOUT).await.unwrap();
-    [one, two, three]
+    let logs = [one, two, three];
+    until_equally_electable(&logs).await;
+    logs
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
