@@ -123,6 +123,8 @@ impl Level {
     pub const AUDIT_TRAIL: Self = Self(10);
     /// Disks that are in sync on different nodes are resynchronised without an operator.
     pub const REUNIONS: Self = Self(10);
+    /// A node that dies keeps its members of disks that nobody serves.
+    pub const IDLE_MEMBERS: Self = Self(10);
     /// The master IP and a service's address can be set directly.
     pub const RENUMBERING: Self = Self(10);
     /// A drained server remains a master candidate, and so keeps its vote.

@@ -187,6 +187,8 @@ mod long {
     fn a_stopped_instance_whose_primary_is_outdated_moves_and_is_resynchronised() {
         let cluster = formed_for_failover(2, true);
         cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m --no-start -n node02:node01 db"));
+        // A death outdates only the replicas of disks that are served.
+        cluster.ok("node01", "cardume instance activate-disks db");
         cluster.kill("node02").unwrap();
         wait_for_words(&cluster, &["node02 was declared dead"]);
         cluster.start("node02").unwrap();
@@ -197,6 +199,24 @@ mod long {
         wait_for_health(&cluster, "node01");
         cluster.wait_for_jobs("node01");
         cluster.stop_and_compare("node01", "db");
+    }
+
+    #[test]
+    fn guests_whose_secondary_replica_has_failed_start_when_their_server_is_back() {
+        let cluster = formed_for_failover(2, true);
+        cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 idle"));
+        cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m --no-start -n node02:node01 stopped"));
+        cluster.ok("node01", "mv /var/lib/cardume/disks /var/lib/cardume/away");
+        cluster.at("node01").kill_disks().unwrap();
+        eventually("the failed replica has left the in-sync set", || {
+            cluster.run("node01", "cardume why idle").stdout.contains("its replica on node01 fell out of sync")
+        });
+        cluster.kill("node02").unwrap();
+        wait_for_words(&cluster, &["node02 was declared dead"]);
+        cluster.start("node02").unwrap();
+        eventually("the idle guest runs again", || cluster.guests("node02") == ["idle"]);
+        cluster.ok("node01", "cardume instance startup stopped");
+        assert_eq!(cluster.guests("node02").len(), 2);
     }
 
     #[test]

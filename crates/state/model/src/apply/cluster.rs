@@ -290,6 +290,8 @@ impl State {
         self.rewound.retain(|id, _| !self.nodes.contains_key(id));
         for id in off.iter().filter(|id| node != Some(**id)) {
             self.mark_dead(*id);
+            // The lost entries may have written to a disk that is idle in this state.
+            self.outdate_ended_node(*id, |mirror| mirror.primary.is_none());
             // The lost entries may have lifted a fence that this state still has.
             self.begin_ceph_fence(*id);
             for client in self.ceph.clients.values_mut() {

@@ -9,6 +9,7 @@ use crate::ft::Recovery;
 use crate::history::{Evidence, HistoryEvent, Record};
 use crate::ids::{Generation, InstanceId, NodeId, RunId, Timestamp};
 use crate::instance::{AdminState, Instance, NodeGeneration, Provision, Standby};
+use crate::level::Level;
 use crate::node::Fence;
 use crate::params::ParamValue;
 use crate::state::State;
@@ -274,7 +275,10 @@ impl State {
         let is_exempt = self.exemptions.contains(id);
         // An exempt primary may be the only member that has every write.
         let may_be_ahead = |mirror: &Mirror| is_exempt && mirror.primary.is_some_and(|primary| primary.node == id);
-        self.outdate_ended_node(id, |mirror| !may_be_ahead(mirror));
+        // Nothing is written to an idle disk, and its other member may have failed unnoticed (P4).
+        let keeps_idle = self.level >= Level::IDLE_MEMBERS;
+        let is_kept = |mirror: &Mirror| may_be_ahead(mirror) || keeps_idle && mirror.primary.is_none();
+        self.outdate_ended_node(id, |mirror| !is_kept(mirror));
     }
 
     pub(super) fn takeover(&mut self, id: InstanceId, to: NodeId, reason: &str, at: Timestamp) -> Applied {

@@ -120,6 +120,27 @@ fn a_stopped_instance_keeps_its_last_complete_node() {
 }
 
 #[test]
+fn a_dead_node_keeps_its_members_of_a_stopped_instance_until_that_starts_elsewhere() {
+    let stopped = |level| {
+        let mut state = State { level, ..running([&[1, 2], &[1, 2]]) };
+        run(&mut state, vec![Command::Disown { instance: INSTANCE, run: RunId(1), want: None }]).unwrap();
+        declare_dead(&mut state, 1);
+        state
+    };
+    assert_eq!(members(&stopped(Level(9))), [[2], [2]]);
+
+    let mut state = stopped(Level::IDLE_MEMBERS);
+    assert_eq!(members(&state), [[1, 2], [1, 2]]);
+    assert!(run(&mut state, vec![own(1)]).is_err());
+    join(&mut state, 1, "again", Vec::new());
+    run(&mut state, vec![own(1)]).unwrap();
+
+    let mut state = stopped(Level::IDLE_MEMBERS);
+    run(&mut state, vec![own(2)]).unwrap();
+    assert_eq!(members(&state), [[2], [2]]);
+}
+
+#[test]
 fn a_replica_of_the_last_complete_node_is_not_removed() {
     let remove = |mut state: State| {
         let ver = state.mirror(DISK).unwrap().ver;
