@@ -129,7 +129,9 @@ impl Primary {
                 }
             }
             (_, Frame::Refused { reason, .. }) => {
-                if reason == RefuseReason::Failed && self.must_ack.contains(&rid) {
+                // O8: this does not wait for a write, or a takeover could choose the failed replica.
+                let has_failed = reason == RefuseReason::Failed && !base.is_mutant(Mutant::FailedMemberStays);
+                if has_failed && self.must_ack.contains(&rid) {
                     self.outdating.insert(rid);
                 }
                 self.drop_link(base, rid);

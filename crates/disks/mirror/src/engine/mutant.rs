@@ -79,6 +79,8 @@ pub enum Mutant {
     ZeroesNotCounted,
     /// S7: a replica that was only slow stays failed.
     SlowFailsForGood,
+    /// O8: a member that has failed stays in the in-sync set until the guest writes.
+    FailedMemberStays,
     /// S7: the time in which a replica's thread does not run counts against its device.
     CpuTimeFailsDevice,
     /// S7: a slow replica is reopened although one of its writes has failed.

@@ -57,10 +57,11 @@ pub use stranded::{Stranded, can_abandon, can_move};
 
 use crate::backing::BootLocation;
 use crate::driver::{
-    Accepted, Authority, Connector, Driver, DurableStarts, Incoming, Lease, Progress, RunDevice, accept,
+    Accepted, Authority, Connector, Driver, DurableStarts, Exchange, Incoming, Lease, Progress, RunDevice, accept,
 };
 use crate::engine::{Config, Event};
 use crate::pacing::Pacer;
+use crate::wire::{Frame, RefuseReason};
 use exports::Exports;
 use files::ReplicaDir;
 use nbd::device::Device;
@@ -467,24 +468,30 @@ impl Shared {
 
     async fn serve(self: Arc<Self>, peer: NodeId, accepted: Accepted) {
         match accepted {
-            Accepted::Link(incoming) => self.route(peer, incoming),
+            Accepted::Link(incoming) => self.route(peer, incoming).await,
             Accepted::Fetch(request) => cuts::serve(self, peer, request).await,
             Accepted::Checkpoints(session, stream) => self.expected.route(peer, session, stream),
         }
     }
 
     /// Passes a connection to the replica that it names, if the peer node has the replica that it claims to be.
-    fn route(&self, peer: NodeId, incoming: Incoming) {
+    async fn route(&self, peer: NodeId, incoming: Incoming) {
         let hello = &incoming.hello;
-        let states = self.authority.watch();
-        let is_peer = views::find(&states.borrow(), hello.disk)
+        let state = self.authority.watch().borrow().clone();
+        let is_peer = views::find(&state, hello.disk)
             .and_then(|(_, mirror)| mirror.replicas.get(&hello.from))
             .is_some_and(|replica| replica.node == peer);
-        let slot = self.slot(hello.disk).filter(|slot| slot.replica == hello.to);
-        let driver = slot.and_then(|slot| slot.current_driver());
-        match driver {
-            Some(driver) if is_peer => driver.incoming(incoming),
-            _ => {
+        let slot = self.slot(hello.disk).filter(|slot| is_peer && slot.replica == hello.to);
+        let is_unusable = slot.as_ref().is_some_and(|slot| slot.progress.borrow().unusable);
+        match slot.and_then(|slot| slot.current_driver()) {
+            Some(driver) => driver.incoming(incoming),
+            // A closed connection would leave it a member while the guest is idle, and a takeover could choose it (O8).
+            None if is_unusable => {
+                let refusal = Frame::Refused { epoch: hello.epoch, reason: RefuseReason::Failed };
+                // The primary connects again if this does not arrive.
+                drop(Exchange(incoming.stream).send(&refusal).await);
+            }
+            None => {
                 tracing::debug!(disk = %hello.disk, %peer, "dropped a replication connection: the replica is not open here, or the peer has no replica of the disk")
             }
         }

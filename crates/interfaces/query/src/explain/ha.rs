@@ -107,7 +107,7 @@ fn plan_of(state: &State, observed: &Observations, id: NodeId) -> NodePlan {
     NodePlan { node: state.node_name(id), automatic: note.is_none(), note, instances }
 }
 
-/// A failed replica stays in the in-sync set until the guest writes, so a takeover may choose it.
+/// A failed replica leaves the in-sync set only when its primary has been told (O8); until then a takeover may choose it.
 fn replica_warning(state: &State, instance: &Instance) -> &'static str {
     match crate::health::recorded(state, Code::SingleCopy, &instance.name) {
         Some(_) => "; it may not start there, as one of its replicas can't be used (single_copy)",

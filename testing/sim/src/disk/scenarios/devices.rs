@@ -45,6 +45,25 @@ fn a_guest_hangs_if_slow_replicas_stay_failed() {
 }
 
 #[test]
+fn a_member_that_fails_under_an_idle_guest_is_outdated() {
+    for mutant in [None, Some(Mutant::FailedMemberStays)] {
+        let (mut world, owner) = serving(plan(2), mutant);
+        let other = 1 - owner;
+        quiesce_guest(&mut world);
+        world.nodes[other].stalled = true;
+        // A new version makes it store its superblock, which no request of the guest waits for.
+        let mirror = world.log.mirror();
+        let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("the disk has a primary"));
+        let renew = Command::Outdate { disk: DISK, by, epoch, ver, replicas: Vec::new() };
+        world.log.apply(renew).expect("the version is current");
+        world.broadcast_view();
+        world.run_until("the timeout", |world| status(world, other).failed);
+        world.run_for(3_000);
+        assert_eq!(world.log.mirror().is_member_on(node_id(other)), mutant.is_some());
+    }
+}
+
+#[test]
 fn the_last_member_comes_back_after_it_was_slow() {
     for last_is_primary in [true, false] {
         let (mut world, owner) = quiet(2, MirrorMode::Strict);

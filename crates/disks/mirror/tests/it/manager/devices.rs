@@ -1,7 +1,6 @@
 //! Tests of discards, and of replicas that are slow, panic, or cannot be opened.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mirror::engine::Config;
@@ -10,7 +9,7 @@ use model::{ClusterChange, Command, MirrorMode, NodeId};
 use tokio::time::timeout;
 
 use super::lab::{HANG_TIMEOUT, Lab, prompt_outdating, relaxed_timeouts};
-use super::qemu_io;
+use super::{qemu_io, until_unusable};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_discard_makes_holes_or_does_nothing() {
@@ -159,11 +158,7 @@ async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_h
     std::fs::rename(&meta, &away).unwrap();
     let manager = lab.start(1).await;
     for disk in [&mirrored, &alone] {
-        while manager.watch(disk.disk).is_none() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        let mut progress = manager.watch(disk.disk).unwrap();
-        timeout(2 * HANG_TIMEOUT, progress.wait_for(|progress| progress.unusable)).await.unwrap().unwrap();
+        until_unusable(&manager, disk).await;
     }
     let stranded = manager.stranded().await;
     assert!(matches!(&stranded[..], [(it, Stranded::Unusable(why))] if *it == run && why.contains("superblock")));

@@ -36,6 +36,15 @@ use seeded::Rng;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
+/// Waits until a manager has given up opening its replica of a disk.
+async fn until_unusable(manager: &mirror::manager::ReplicaManager, disk: &TestDisk) {
+    while manager.watch(disk.disk).is_none() {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    let mut progress = manager.watch(disk.disk).unwrap();
+    timeout(2 * HANG_TIMEOUT, progress.wait_for(|progress| progress.unusable)).await.unwrap().unwrap();
+}
+
 fn uri(export: &Export) -> String {
     format!("nbd+unix:///{}?socket={}", export.name, export.socket.display())
 }

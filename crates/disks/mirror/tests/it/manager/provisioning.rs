@@ -48,6 +48,24 @@ async fn a_replica_that_cannot_be_opened_leaves_the_others_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_cannot_be_opened_is_outdated_although_the_guest_is_idle() {
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let disk = lab.add_disk(&[1, 2], 16).await;
+    lab.own_in_sync(&disk, 1).await;
+    lab.stop(2).await;
+    let (meta, away) = (lab.data(2, &disk).with_extension("meta"), lab.replica_dir(2).join("away"));
+    std::fs::rename(&meta, &away).unwrap();
+    assert_eq!(disk.members(&lab.log.state()), 2);
+    let manager = lab.start(2).await;
+    until_unusable(&manager, &disk).await;
+    lab.log.until("it is outdated", |state| disk.members(state) == 1).await;
+
+    std::fs::rename(&away, &meta).unwrap();
+    lab.log.until("it has joined again", |state| disk.members(state) == 2).await;
+    lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_disk_grows_while_it_is_in_use() {
     let mut rng = seeded_rng("grow");
     let lab = Lab::new(2, relaxed_timeouts()).await;
