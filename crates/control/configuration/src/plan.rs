@@ -30,20 +30,19 @@ pub struct Planned {
     pub plan: Plan,
     /// The state after the renames, whose names the other changes use.
     pub renamed: State,
-    /// The operations of those other changes, with references in place of secrets.
-    pub operations: Vec<Operation>,
 }
 
 /// Returns the changes that `caller` has to apply so that the cluster agrees with the document. `check` makes an
-/// operation's own checks. It gets the operations in their order, each with the state after the renames.
+/// operation's own checks. It gets the state after the renames, and each change's operations in their order, with
+/// references in place of secrets.
 pub fn plan(
     state: &State,
     caller: &str,
     now: Timestamp,
     document: &Settings,
-    mut check: impl FnMut(&State, &Operation) -> Result<(), Failure>,
+    mut check: impl FnMut(&State, &Change, &Operation) -> Result<(), Failure>,
 ) -> Planned {
-    let (Plan { changes, mut faults, warnings }, renamed) = compare_after_renames(state, caller, document);
+    let (Plan { changes, mut faults, mut warnings }, renamed) = compare_after_renames(state, caller, document);
     let mut present = BTreeMap::from_iter(KINDS.iter().map(|kind| (kind.name, kind.objects(&renamed))));
     let mut known = BTreeMap::from_iter(KINDS.iter().map(|kind| {
         let in_document = document.get(kind.name).into_iter().flat_map(members).map(|(name, _)| name);
@@ -54,7 +53,7 @@ pub fn plan(
             names.remove(&removal.name);
         }
     }
-    let (mut checked, mut starts, mut operations) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut checked, mut starts) = (Vec::new(), Vec::new());
     for mut change in changes {
         let Some(kind) = kinds::find(&change.kind) else { continue };
         let (state, old) = match change.action {
@@ -65,16 +64,18 @@ pub fn plan(
             .and_then(|()| edit(kind, state, now, &change, old, &BTreeMap::new()))
             .and_then(|edit| {
                 check_rights(&edit, caller)?;
-                for operation in &edit.operations {
-                    check(&renamed, operation).map_err(|failure| located(kind, &change, failure))?;
-                }
                 Ok((references(kind, &edit), edit.effects, edit.operations))
             });
         match outcome {
-            Ok((references, effects, own)) => {
+            Ok((references, effects, operations)) => {
                 (change.references, change.effects) = (references, effects);
-                if change.action != Action::Rename {
-                    operations.extend(own);
+                match operations.iter().try_for_each(|operation| check(&renamed, &change, operation)) {
+                    Ok(()) => {}
+                    // Without `--prune`, the file can be applied.
+                    Err(failure) if change.action == Action::Remove => {
+                        warnings.push(format!("--prune can't {}: {}", text::title(&change), failure.text));
+                    }
+                    Err(failure) => faults.push(within(kind, &change.name, located(kind, &change, failure))),
                 }
             }
             Err(fault) => faults.push(within(kind, &change.name, fault)),
@@ -86,7 +87,7 @@ pub fn plan(
     }
     // A guest starts last, when its rule sets apply and the removals have freed memory.
     checked.extend(starts);
-    Planned { plan: Plan { changes: checked, faults, warnings }, renamed, operations }
+    Planned { plan: Plan { changes: checked, faults, warnings }, renamed }
 }
 
 fn compare_after_renames(state: &State, caller: &str, document: &Settings) -> (Plan, State) {

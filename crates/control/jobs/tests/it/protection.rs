@@ -241,19 +241,47 @@ fn the_plan_of_a_file_says_what_it_costs_and_has_the_faults_that_need_no_node() 
 fn a_plan_has_the_refusals_of_its_operations_after_its_earlier_changes() {
     let lab = lab();
     lab.run_to_success(keep_protection(true));
+    lab.run_to_success(crate::services::network("own", "10.9.0.0/24", true));
     let term = lab.become_master(1);
     let rules = json!({"www": {"rules": ["in allow tcp from instance:new", "in allow icmp from network:dmz"]}});
     let network = |gateway: &str| json!({"dmz": {"network": "192.0.2.0/24", "gateway": gateway}});
     let instance = json!({"new": {"disk_template": "drbd", "disks": [{"size": 128}]}});
+    let (up, service) = (json!({"state": "up"}), |address: &str| json!({"address": address, "backends": "web"}));
+    let connected = json!({"own": {"connections": [{"group": "default", "mode": "bridged", "link": "br0"}]}});
+    lab.take_journal();
     for (document, keys) in [
         (json!({"networks": network("198.51.100.1")}), "networks.dmz.gateway"),
         (json!({"networks": network("192.0.2.1"), "firewall": rules}), "firewall.www.rules"),
         (json!({"networks": network("192.0.2.1"), "firewall": rules, "instances": instance}), ""),
         (json!({"instances": {"new": {"disk_template": "drbd"}}}), "instances.new.disks"),
         (json!({"ha": {"armed": false}}), "ha.armed"),
+        (json!({"instances": {"vm2": up, "vm3": up}}), "instances.vm3"),
+        (json!({"instances": {"vm2": up, "vm3": up}, "cluster": {"keep_protection": false}}), ""),
+        (json!({"instances": {"vm1": {"beparams": {"memory": 5000}}}}), "instances.vm1"),
+        (json!({"instances": {"vm2": {"beparams": {"minmem": 2048, "maxmem": 1024}}}}), "instances.vm2.beparams.memory"),
+        (json!({"instances": {"new": {"disk_template": "rbd", "disks": [{"size": 128}]}}}), "instances.new.disk_template"),
+        (json!({"services": {"a": service("10.0.0.80:80"), "b": service("10.0.0.80:80")}}), "services.b.address"),
+        (json!({"services": {"a": service("10.0.0.80:80"), "b": service("10.0.0.80:81")}}), ""),
+        (json!({"instances": instance, "services": {"a": {"address": "10.0.0.80:80", "instance_name": "new"}}}), ""),
+        (json!({"networks": connected}), "networks.own.connections"),
+        // The rehearsal can't add a user, so it does not know that the project's member will exist.
+        (json!({"users": {"ana": {"role": "read", "password": "env:A"}}, "projects": {"a": {"members": ["ana"]}}}), ""),
+        (json!({"projects": {"a": {"members": ["ana"]}}}), "projects.a.members"),
     ] {
+        let before = lab.state();
         let plan = jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap());
         let found = Vec::from_iter(plan.faults.iter().map(|fault| fault.path.join(".")));
-        assert_eq!(found.join(" "), keys, "{:?}", plan.faults);
+        assert_eq!(found.join(" "), keys, "{document}: {:?}", plan.faults);
+        assert!(lab.state() == before && lab.take_journal().is_empty(), "{document}");
     }
+}
+
+#[test]
+fn a_plan_warns_of_a_removal_that_would_be_refused() {
+    let lab = Lab::after(crate::services::set_up);
+    lab.run_to_success(crate::services::instance("web", json!({"network": "a"})));
+    let (term, document) = (lab.become_master(1), json!({"complete": ["networks"]}));
+    let plan = jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap());
+    assert!(plan.faults.is_empty() && plan.warnings.len() == 1, "{plan:?}");
+    assert!(plan.warnings[0].starts_with("--prune can't remove network 'a': "), "{plan:?}");
 }

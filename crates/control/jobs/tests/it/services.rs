@@ -16,7 +16,7 @@ fn op(id: &str, mut parameters: Value) -> Opcode {
     serde_json::from_value(parameters).unwrap()
 }
 
-fn network(name: &str, subnet: &str, private: bool) -> Opcode {
+pub fn network(name: &str, subnet: &str, private: bool) -> Opcode {
     op("OP_NETWORK_ADD", json!({"network_name": name, "network": subnet, "private": private}))
 }
 

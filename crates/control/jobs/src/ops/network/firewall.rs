@@ -120,20 +120,6 @@ fn resolved(state: &State, old: &RuleSet, rules: &[Rule], parameter: &'static st
     Ok(rules)
 }
 
-/// Refuses new rules for a set if they name something that neither exists nor is among the instances to be `created`.
-pub fn check_peers(
-    state: &State,
-    set: &str,
-    rules: Option<&[Rule]>,
-    created: &BTreeSet<String>,
-) -> Result<(), Failure> {
-    let is_exempt = |peer: &Peer| {
-        state.firewall.sets.get(set).is_some_and(|old| old.names(peer))
-            || matches!(peer, Peer::Instance(name) if created.contains(name))
-    };
-    with_full_names(state, rules.unwrap_or_default(), "rules", is_exempt).map(drop)
-}
-
 fn with_full_names(
     state: &State,
     rules: &[Rule],

@@ -54,7 +54,7 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<(), Halt> {
 }
 
 /// Returns the network to add, after the checks that need no server.
-pub fn planned(
+fn planned(
     state: &State,
     now: Timestamp,
     op: &NetworkAdd,
@@ -134,28 +134,19 @@ fn check_new(state: &State, now: Timestamp, id: NetworkId, mut network: Network)
 pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<(), Halt> {
     let (network, settings) = ctx
         .step("check", || async {
-            let planned = planned_settings(&ctx.state(), &op)?;
+            let state = ctx.state();
+            let id = find_network(&state, &op.network_name)?;
+            let settings = changed(&state.networks[&id], &op)?;
+            check_gateway_change(&state, id, &settings)?;
             if op.dhcp == Some(true) {
                 check_servers(ctx, NetworkFeature::Dhcp).await?;
             }
-            Ok(planned)
+            Ok((id, settings))
         })
         .await?;
-    ctx.commit("modify", vec![modification(network, settings)]).await?;
-    Ok(())
-}
-
-/// Returns a network's new settings, after the checks that need no server.
-pub fn planned_settings(state: &State, op: &NetworkSetParams) -> Result<(NetworkId, NetworkSettings), Failure> {
-    let id = find_network(state, &op.network_name)?;
-    let settings = changed(&state.networks[&id], op)?;
-    check_gateway_change(state, id, &settings)?;
-    Ok((id, settings))
-}
-
-pub fn modification(network: NetworkId, settings: NetworkSettings) -> Command {
     let change = Box::new(NetworkChange { settings: Some(settings), ..NetworkChange::default() });
-    Command::ModifyNetwork { network, change }
+    ctx.commit("modify", vec![Command::ModifyNetwork { network, change }]).await?;
+    Ok(())
 }
 
 /// Refuses a new gateway address for a private network with running guests, which would keep using the old one.

@@ -110,7 +110,7 @@ pub(super) fn plan<'a>(site: &Site<'_>, before: &'a State, operations: &[Operati
 }
 
 /// Returns what an operation on a node, a group or the cluster proposes.
-fn commands(state: &State, opcode: &Opcode) -> Option<Vec<Command>> {
+pub(in crate::ops) fn commands(state: &State, opcode: &Opcode) -> Option<Vec<Command>> {
     let find_node = |name: &str| Some(state.node_by_name(name)?.0);
     Some(match opcode {
         Opcode::NodeSetParams(op) => node::commands(state, find_node(&op.node_name)?, node::change_of(op), op),
@@ -252,6 +252,14 @@ pub(super) fn creations(site: &Site<'_>, state: &mut Cow<'_, State>, opcode: &Op
             state.to_mut().instances.insert(new.id, new);
         }
     }
+}
+
+/// Returns a stopped instance without devices, for those checks of a plan that need only a new one's name and tags.
+pub(in crate::ops) fn stand_in(state: &State, op: &InstanceCreate) -> Option<Instance> {
+    let anywhere = state.nodes.keys().map(|node| (*node, 0)).collect();
+    let new = created(state, &anywhere, &Request::of_any_creation(op))?;
+    let hypervisor = op.hypervisor.as_ref().or(state.cluster.as_ref()?.hypervisors.first())?.clone();
+    Some(Instance { want: AdminState::Down, hypervisor, tags: op.tags.clone(), ..new })
 }
 
 fn created(state: &State, free_mib: &BTreeMap<NodeId, u64>, op: &Request<'_>) -> Option<Instance> {

@@ -19,6 +19,7 @@ use placement::n_plus_one::{self, Shortage};
 use protocol::op::{EPO_TAG, OpId, ReplaceMode};
 use protocol::{Failure, Opcode};
 
+pub(super) use self::forecast::{commands, stand_in};
 use super::common::mirrors::nodes_of;
 use super::wrong_state;
 use crate::context::{Context, Halt};
@@ -160,6 +161,31 @@ pub(super) fn preview_of_plan(state: &State, world: &dyn World, operations: &[Op
     let before = forecast::with_starts(state, None);
     let Cow::Owned(after) = forecast::plan(&site, &before, operations) else { return Vec::new() };
     sentences(losses(&site, &before, &after), keeps_protection(&after))
+}
+
+/// Returns the index of the operation at which `keep_protection` would stop a configuration file, with the refusal.
+pub(super) fn refusal_of_plan(state: &State, world: &dyn World, operations: &[Operation]) -> Option<(usize, Failure)> {
+    // Only a certain loss counts. A removal may free the memory, and the allocator may choose better than the forecast.
+    if operations.iter().any(|operation| matches!(operation.opcode(), Some(Opcode::InstanceRemove(_)))) {
+        return None;
+    }
+    let is_certain = |operation: &Operation| match operation.opcode() {
+        Some(Opcode::InstanceCreate(op)) => op.snode.is_some(),
+        _ => true,
+    };
+    let site = Site::new(state, world);
+    let before = forecast::with_starts(state, None);
+    let after = |count: usize| {
+        let made = Vec::from_iter(operations[..count].iter().filter(|operation| is_certain(operation)).cloned());
+        forecast::plan(&site, &before, &made).into_owned()
+    };
+    let cost = |count: usize| losses(&site, &before, &after(count));
+    let lost = cost(operations.len());
+    if lost.is_empty() {
+        return None;
+    }
+    let index = Vec::from_iter(1..operations.len()).partition_point(|count| cost(*count).is_empty());
+    keeps_protection(&after(index)).then(|| (index, refusal(&lost.join(". "))))
 }
 
 fn sentences(losses: Vec<String>, is_guarded: bool) -> Vec<String> {

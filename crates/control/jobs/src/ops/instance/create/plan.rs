@@ -104,6 +104,8 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         (Some(node), _) => (node, Vec::new()),
         (None, Some(name)) => named_nodes(&state, name, op, template)?,
         (None, None) => {
+            // Before the servers are asked, where the plan of a configuration file ends.
+            check_disk_count(template, op.disks.len()).at("disks")?;
             // Requirements from a network or an OS depend on the chosen node, and are checked afterwards.
             let links = nics.iter().filter(|nic| nic.network.is_none());
             let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
@@ -404,7 +406,7 @@ pub fn template(state: &State, op: &InstanceCreate) -> DiskTemplate {
     op.disk_template.or(default).unwrap_or(DiskTemplate::File)
 }
 
-pub fn check_disk_count(template: DiskTemplate, count: usize) -> Result<(), Failure> {
+fn check_disk_count(template: DiskTemplate, count: usize) -> Result<(), Failure> {
     match (template.has_disks(), count) {
         (false, 1..) => Err(wrong_input("Instance is diskless, but disks were given")),
         (true, 0) => Err(wrong_input("No disk information specified")),

@@ -1,0 +1,160 @@
+//! A [`World`] with a copy of the state, and no way to reach the cluster. What it can't answer stays pending for ever.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use model::{Applied, Command, JobId, NodeId, Proposal, Rejection, Secret, State, Timestamp, Uuid};
+use parking_lot::Mutex;
+use protocol::Failure;
+use protocol::agent::{Call, CallError, Reply};
+
+use crate::world::{Authority, ProposeError, Quorum, World};
+
+/// That of a private network on Ethernet. The real one is measured when the network is added.
+const MTU: u16 = 1450;
+
+pub(super) struct Scratch {
+    state: Mutex<Arc<State>>,
+    now: Timestamp,
+    quorum: Quorum,
+    last_uuid: Mutex<u128>,
+    /// Set when an operation has needed a key, for which it can't be left waiting.
+    gave_up: AtomicBool,
+}
+
+impl Scratch {
+    pub fn new(state: &State, world: &dyn World) -> Self {
+        Self {
+            state: Mutex::new(Arc::new(state.clone())),
+            now: world.now(),
+            quorum: world.quorum(),
+            last_uuid: Mutex::new(world.new_uuid().as_u128()),
+            gave_up: AtomicBool::new(false),
+        }
+    }
+
+    pub fn edit<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        change(Arc::make_mut(&mut *state))
+    }
+
+    pub fn apply(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
+        self.edit(|state| {
+            let (incarnation, master_term) = (state.incarnation, state.master_term.map(|master| master.term));
+            state.apply(&Proposal { incarnation, master_term, at: self.now, commands })
+        })
+    }
+
+    /// Returns whether an operation has needed a key since the last call. Its outcome then means nothing.
+    pub fn take_gave_up(&self) -> bool {
+        self.gave_up.swap(false, Ordering::Relaxed)
+    }
+
+    fn give_up(&self) -> Failure {
+        self.gave_up.store(true, Ordering::Relaxed);
+        Failure::failed("a plan has no keys")
+    }
+}
+
+#[async_trait]
+impl World for Scratch {
+    fn state(&self) -> Arc<State> {
+        Arc::clone(&self.state.lock())
+    }
+
+    async fn changed(&self, _seen: &Arc<State>) -> Arc<State> {
+        pending().await
+    }
+
+    async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError> {
+        self.apply(commands).map_err(ProposeError::Rejected)
+    }
+
+    /// A real node would judge by a configuration without the plan's earlier changes, so none is asked. Where a node
+    /// could only object, it is taken to agree, and the operation reaches its later checks.
+    async fn call(&self, _: NodeId, call: Call, _: Option<JobId>, _: Duration) -> Result<Reply, CallError> {
+        match call {
+            Call::CheckInstance { .. } => Ok(Reply::Done),
+            Call::CheckNetwork { .. } => Ok(Reply::Mtu(MTU)),
+            Call::ProbeAddresses { .. } => Ok(Reply::Holders(BTreeMap::new())),
+            _ => pending().await,
+        }
+    }
+
+    async fn enrol(&self, _node: NodeId) -> Result<(), String> {
+        pending().await
+    }
+
+    async fn expel(&self, _node: NodeId, _address: Ipv4Addr) -> Result<Option<String>, String> {
+        pending().await
+    }
+
+    async fn resolve(&self, _name: &str) -> Result<Ipv4Addr, String> {
+        pending().await
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
+
+    fn quorum(&self) -> Quorum {
+        self.quorum.clone()
+    }
+
+    fn check_certificates(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn certify(&self, _node: NodeId, _request: &str) -> Result<String, String> {
+        Err(self.give_up().text)
+    }
+
+    fn encrypt(&self, _text: &str) -> Result<Secret, Failure> {
+        Err(self.give_up())
+    }
+
+    fn reveal(&self, _secret: &Secret) -> Result<String, Failure> {
+        Err(self.give_up())
+    }
+
+    async fn new_key(&self) -> Result<Uuid, Failure> {
+        pending().await
+    }
+
+    fn new_authority(&self) -> Result<Authority, Failure> {
+        Err(self.give_up())
+    }
+
+    async fn reencrypt(&self) -> Result<(), Failure> {
+        pending().await
+    }
+
+    async fn answers(&self, _address: Ipv4Addr, _port: u16) -> bool {
+        false
+    }
+
+    fn new_token(&self) -> Result<(String, String), String> {
+        Err(self.give_up().text)
+    }
+
+    fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    async fn sleep(&self, _duration: Duration) {
+        pending::<()>().await;
+    }
+
+    /// All bits vary, because MAC addresses and the IDs of private networks are parts of a UUID.
+    fn new_uuid(&self) -> Uuid {
+        let mut last = self.last_uuid.lock();
+        // The multiplier of PCG64.
+        *last = last.wrapping_mul(0x2360_ed05_1fc6_5da4_4385_df64_9fcc_f645).wrapping_add(1);
+        Uuid::from_u128(*last ^ (*last >> 64))
+    }
+}
