@@ -37,11 +37,15 @@ impl Context {
     pub(crate) async fn lock_briefly(&self, instance: &str) -> Result<Vec<BriefLock>, Halt> {
         let mut added = Vec::new();
         for lock in [Lock::Instance(instance.to_owned()), Lock::Guest(instance.to_owned())] {
-            if self.add_lock(&lock).await? {
-                added.push(BriefLock { locks: Arc::clone(self.locks()), job: self.job(), lock });
-            }
+            added.extend(self.hold_briefly(lock).await?);
         }
         Ok(added)
+    }
+
+    /// Like [`Self::lock_briefly`], for one lock of any kind.
+    pub(crate) async fn hold_briefly(&self, lock: Lock) -> Result<Option<BriefLock>, Halt> {
+        let is_added = self.add_lock(&lock).await?;
+        Ok(is_added.then(|| BriefLock { locks: Arc::clone(self.locks()), job: self.job(), lock }))
     }
 
     /// Lets other jobs [lock an instance briefly](Self::lock_briefly) that this one has locked, until it does so itself.

@@ -37,7 +37,7 @@ pub(crate) fn schedule(Source { then, now, .. }: Source<'_>, name: &str) -> Opti
     let name = name.to_owned();
     let old = then.backups.schedules.get(&name)?;
     let schedule = Box::new(Schedule { start: backup_schedule::start_from(old, now), ..old.clone() });
-    Some(vec![Command::Backups(BackupChange::SetSchedule { name, schedule })])
+    Some(vec![Command::Backups(BackupChange::AddSchedule { name, schedule })])
 }
 
 /// It keeps its secret.

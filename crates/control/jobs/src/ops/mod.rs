@@ -289,7 +289,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::InstanceCloneMany(_) | Opcode::ProjectReset(_) | Opcode::ProjectRemove(_) => wants.clear(),
         // The lock of its own network stands for the project.
         Opcode::ProjectAdd(op) | Opcode::ProjectSetParams(op) => {
-            wants.insert(Lock::Network(model::project::own_name(&op.project_name)), Mode::Exclusive);
+            let own = model::project::own_name(&op.project_name);
+            wants.extend([Lock::Network(own.clone()), Lock::RuleSet(own)].map(|lock| (lock, Mode::Exclusive)));
         }
         Opcode::ProjectAssign(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);

@@ -433,6 +433,21 @@ fn a_service_that_is_added_while_the_servers_are_asked_stays() {
 }
 
 #[test]
+fn a_restore_waits_for_the_job_that_is_adding_a_service_of_the_same_name() {
+    let lab = Lab::after(with_mirrored);
+    let removal = Opcode::read("OP_SERVICE_REMOVE", [("service_name".into(), json!("www"))].into_iter().collect());
+    for op in [crate::services::service("www", "10.0.0.80:80"), backup(), removal.unwrap()] {
+        lab.run_to_success(op);
+    }
+    // The addition has found the name free, and waits to repeat its RPC.
+    lab.fault("CheckNetwork", 1, Fault::Unreachable);
+    let added = lab.submit(crate::services::service("www", "10.0.0.81:81"));
+    let result = lab.run(op("OP_BACKUP_RESTORE_CONFIG", json!({}))).unwrap();
+    lab.outcome(added).unwrap();
+    assert_eq!((&result["restored"], lab.state().services["www"].address.port()), (&json!([]), 81), "{result}");
+}
+
+#[test]
 fn a_restore_replaces_nothing_unasked_and_takes_the_last_backup_before_its_time() {
     let lab = Lab::after(backed_up);
     let first = outcome(&lab).success.unwrap();

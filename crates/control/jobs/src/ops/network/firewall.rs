@@ -14,6 +14,9 @@ use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::fit;
 use crate::ops::{after_commands, wrong_input, wrong_state};
 
+/// Name of the step that commits a [`Plan`].
+const CHANGE: &str = "change";
+
 #[derive(Serialize, Deserialize)]
 struct Plan {
     change: FirewallChange,
@@ -23,19 +26,32 @@ struct Plan {
 
 pub async fn add(ctx: &Context, FirewallAdd { set_name, settings }: FirewallAdd) -> Result<(), Halt> {
     let op = FirewallSetParams { set_name, settings, ..FirewallSetParams::default() };
-    execute(ctx, &op.set_name, |state| {
-        if state.firewall.sets.contains_key(&op.set_name) {
-            let text = format!("Rule set '{}' exists already; see 'cardume firewall modify'", op.set_name);
-            return Err(Failure::name_in_use(text).at("set_name"));
-        }
-        changed(state, RuleSet::default(), &op)
-    })
-    .await
+    create(ctx, &op.set_name, |state| changed(state, RuleSet::default(), &op)).await
 }
 
 /// Adds a set as a backup has it, whether or not the instances and networks in its rules exist.
 pub async fn restore(ctx: &Context, name: &str, change: FirewallChange) -> Result<(), Halt> {
-    execute(ctx, name, |_| Ok(change)).await
+    create(ctx, name, |_| Ok(change)).await
+}
+
+async fn create(
+    ctx: &Context,
+    name: &str,
+    change: impl FnOnce(&State) -> Result<FirewallChange, Failure>,
+) -> Result<(), Halt> {
+    let check_unused = |state: &State| {
+        if state.firewall.sets.contains_key(name) {
+            let text = format!("Rule set '{name}' exists already; see 'cardume firewall modify'");
+            return Err(Failure::name_in_use(text).at("set_name"));
+        }
+        Ok(())
+    };
+    let plan = plan(ctx, name, |state| check_unused(state).and_then(|()| change(state))).await?;
+    // While the servers were asked, an instance may have brought the set along, which takes no lock.
+    if !ctx.is_done(CHANGE) {
+        check_unused(&ctx.state())?;
+    }
+    commit(ctx, plan).await
 }
 
 pub async fn set_params(ctx: &Context, op: FirewallSetParams) -> Result<(), Halt> {
@@ -220,6 +236,14 @@ async fn execute(
     name: &str,
     change: impl FnOnce(&State) -> Result<FirewallChange, Failure>,
 ) -> Result<(), Halt> {
+    commit(ctx, plan(ctx, name, change).await?).await
+}
+
+async fn plan(
+    ctx: &Context,
+    name: &str,
+    change: impl FnOnce(&State) -> Result<FirewallChange, Failure>,
+) -> Result<Plan, Halt> {
     let check = || async move {
         let state = ctx.state();
         let change = change(&state)?;
@@ -242,8 +266,11 @@ async fn execute(
         }
         Ok(Plan { change, affected })
     };
-    let Plan { change, affected } = ctx.step("check", check).await?;
-    ctx.commit("change", vec![Command::Firewall(change)]).await?;
+    ctx.step("check", check).await
+}
+
+async fn commit(ctx: &Context, Plan { change, affected }: Plan) -> Result<(), Halt> {
+    ctx.commit(CHANGE, vec![Command::Firewall(change)]).await?;
     enforce(ctx, &affected).await?;
     Ok(())
 }

@@ -256,7 +256,7 @@ pub(super) fn creations(site: &Site<'_>, state: &mut Cow<'_, State>, opcode: &Op
 
 /// Returns a stopped instance without devices, for those checks of a plan that need only a new one's name and tags.
 pub(in crate::ops) fn stand_in(state: &State, op: &InstanceCreate) -> Option<Instance> {
-    let anywhere = state.nodes.keys().map(|node| (*node, 0)).collect();
+    let anywhere = BTreeMap::from_iter(state.nodes.keys().map(|node| (*node, 0)));
     let new = created(state, &anywhere, &Request::of_any_creation(op))?;
     let hypervisor = op.hypervisor.as_ref().or(state.cluster.as_ref()?.hypervisors.first())?.clone();
     Some(Instance { want: AdminState::Down, hypervisor, tags: op.tags.clone(), ..new })

@@ -15,6 +15,7 @@ use protocol::op::{BackupRestoreConfig, OpId};
 
 use super::saved_config;
 use crate::context::{Context, Halt, HaltExt};
+use crate::locks::Lock;
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
 use crate::ops::network::{firewall, preflight};
@@ -121,6 +122,7 @@ async fn add(ctx: &Context, then: &State, what: &str, change: &Change) -> Result
         }
         Work::Entry(mut commands) => {
             if let [Command::Firewall(set)] = &commands[..] {
+                let _lock = ctx.hold_briefly(Lock::RuleSet(change.name.clone())).await?;
                 let part = ctx.within(&format!("{what}/{}", OpId::FirewallAdd.as_str()));
                 return firewall::restore(&part, &change.name, set.clone()).await;
             }
@@ -134,7 +136,12 @@ async fn add(ctx: &Context, then: &State, what: &str, change: &Change) -> Result
                     _ => {}
                 }
             }
-            // The servers take a while to answer, and someone may have added the object meanwhile.
+            // The servers take a while to answer, and someone may have added the object meanwhile. The state rejects a
+            // second one of the other kinds, but a service would replace its namesake.
+            let _lock = match &commands[..] {
+                [Command::SetService { name, .. }] => ctx.hold_briefly(Lock::Service(name.clone())).await?,
+                _ => None,
+            };
             prepare()?;
             ctx.propose(commands).await.map(drop)
         }

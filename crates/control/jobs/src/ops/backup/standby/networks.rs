@@ -13,6 +13,7 @@ use protocol::Failure;
 use super::copy_of;
 use super::received::NetworkMap;
 use crate::context::{Context, Halt, HaltExt};
+use crate::locks::Lock;
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::network::preflight;
 use crate::ops::wrong_state;
@@ -89,6 +90,7 @@ pub(super) async fn held_services(ctx: &Context, ids: &[InstanceId]) -> Result<S
 /// Adds the services that this cluster lacks. The guests run by now, so a failure is only a warning.
 pub(super) async fn add_services(ctx: &Context, services: Services) -> Result<(), Halt> {
     for (name, service) in services {
+        let _lock = ctx.hold_briefly(Lock::Service(name.clone())).await?;
         if ctx.state().services.contains_key(&name) {
             continue;
         }
