@@ -45,6 +45,16 @@ pub(crate) struct ListArgs {
 }
 
 #[derive(Args)]
+pub(crate) struct InstanceListArgs {
+    #[command(flatten)]
+    instances: Instances,
+    /// Print JSON
+    // Declared here, because the one that every command gets would print the jobs in place of several results.
+    #[arg(id = "json", long = "json")]
+    _json: bool,
+}
+
+#[derive(Args)]
 pub(crate) struct SearchArgs {
     /// A regular expression that matches anywhere in a tag. Example: ^owner:
     #[arg(value_name = "PATTERN", display_order = usage::ONCE)]
@@ -150,6 +160,15 @@ pub(crate) async fn list(session: &mut Session, kind: TagKind, args: ListArgs) -
             Some(vec![name])
         }
     };
+    print(session, what, names).await
+}
+
+pub(crate) async fn list_instances(session: &mut Session, args: InstanceListArgs) -> Result<u8, Error> {
+    let work = async |session: &mut Session, name: String| print(session, Resource::Instance, Some(vec![name])).await;
+    args.instances.each(session, "list-tags", work).await
+}
+
+async fn print(session: &mut Session, what: Resource, names: Option<Vec<String>>) -> Result<u8, Error> {
     let table = listing::query(session, what, vec!["tags".into()], names).await?;
     let cells = table.data.iter().flatten().filter_map(|cell| cell.1.as_array());
     let tags = Vec::from_iter(cells.flatten().filter_map(Value::as_str));

@@ -11,6 +11,7 @@ use protocol::wire::{Why, requests};
 
 use crate::client::CallError;
 use crate::error::Error;
+use crate::instances::{Instances, Tagged};
 use crate::session::Session;
 use crate::usage;
 
@@ -30,9 +31,11 @@ EXAMPLES
 #[derive(Parser)]
 #[command(after_help = HELP)]
 pub(crate) struct Tool {
-    /// Name of an instance or a node
-    #[arg(value_name = "INSTANCE|NODE", display_order = usage::ONCE)]
+    /// Names of instances or nodes
+    #[arg(value_name = "INSTANCE|NODE", conflicts_with = "tag")]
     args: Vec<String>,
+    #[command(flatten)]
+    tagged: Tagged,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -40,31 +43,38 @@ pub(crate) struct Tool {
 
 impl Tool {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let [name] = usage::exactly("why", self.args)?;
-        let reply = session.client.ask(requests::Why { name: name.clone() }).await;
-        if self.json {
-            session.json(&reply?)?;
-            return Ok(0);
-        }
-        let zone = session.zone();
-        let why = match reply {
-            Ok(mut why) => {
-                if why.kind == "instance"
-                    && let Err(error) = session.client.ask(requests::InstanceHistory { name: why.name.clone() }).await
-                    && let Some(record) = removal(session, &error, &why.name).await
-                {
-                    why.now = describe_removal(&why.name, &record, &zone);
-                }
-                why
-            }
-            Err(error) => {
-                let record = removal(session, &error, &name).await.ok_or(error)?;
-                Why { kind: "instance".into(), now: describe_removal(&name, &record, &zone), name, events: Vec::new() }
-            }
-        };
-        session.print(&format_report(&why, &zone))?;
-        Ok(0)
+        let (instances, json) = (Instances { names: self.args, tag: self.tagged.tag }, self.json);
+        // A name may be that of a node, or of a removed instance.
+        let names = usage::some("why", instances.given(session).await?)?;
+        let work = async |session: &mut Session, name: String| explain(session, name, json).await;
+        instances.each_of(session, names, work).await
     }
+}
+
+async fn explain(session: &mut Session, name: String, json: bool) -> Result<u8, Error> {
+    let reply = session.client.ask(requests::Why { name: name.clone() }).await;
+    if json {
+        session.json(&reply?)?;
+        return Ok(0);
+    }
+    let zone = session.zone();
+    let why = match reply {
+        Ok(mut why) => {
+            if why.kind == "instance"
+                && let Err(error) = session.client.ask(requests::InstanceHistory { name: why.name.clone() }).await
+                && let Some(record) = removal(session, &error, &why.name).await
+            {
+                why.now = describe_removal(&why.name, &record, &zone);
+            }
+            why
+        }
+        Err(error) => {
+            let record = removal(session, &error, &name).await.ok_or(error)?;
+            Why { kind: "instance".into(), now: describe_removal(&name, &record, &zone), name, events: Vec::new() }
+        }
+    };
+    session.print(&format_report(&why, &zone))?;
+    Ok(0)
 }
 
 /// Returns the removal that has made a name unknown, as far as this user may read the audit trail. The replicated state

@@ -258,8 +258,14 @@ fn a_plan_has_the_refusals_of_its_operations_after_its_earlier_changes() {
         (json!({"instances": {"vm2": up, "vm3": up}}), "instances.vm3"),
         (json!({"instances": {"vm2": up, "vm3": up}, "cluster": {"keep_protection": false}}), ""),
         (json!({"instances": {"vm1": {"beparams": {"memory": 5000}}}}), "instances.vm1"),
-        (json!({"instances": {"vm2": {"beparams": {"minmem": 2048, "maxmem": 1024}}}}), "instances.vm2.beparams.memory"),
-        (json!({"instances": {"new": {"disk_template": "rbd", "disks": [{"size": 128}]}}}), "instances.new.disk_template"),
+        (
+            json!({"instances": {"vm2": {"beparams": {"minmem": 2048, "maxmem": 1024}}}}),
+            "instances.vm2.beparams.memory",
+        ),
+        (
+            json!({"instances": {"new": {"disk_template": "rbd", "disks": [{"size": 128}]}}}),
+            "instances.new.disk_template",
+        ),
         (json!({"services": {"a": service("10.0.0.80:80"), "b": service("10.0.0.80:80")}}), "services.b.address"),
         (json!({"services": {"a": service("10.0.0.80:80"), "b": service("10.0.0.80:81")}}), ""),
         (json!({"instances": instance, "services": {"a": {"address": "10.0.0.80:80", "instance_name": "new"}}}), ""),

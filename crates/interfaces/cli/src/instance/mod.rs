@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser};
 use protocol::Opcode;
-use protocol::op::{InstanceRemove, TagKind};
+use protocol::op::InstanceRemove;
 use protocol::wire::{Resource, Tree, requests};
 use query::fields;
 
@@ -174,8 +174,8 @@ pub(crate) enum Command {
     AddTags(tags::InstanceArgs),
     /// Remove tags from an instance
     RemoveTags(tags::InstanceArgs),
-    /// List the tags of an instance
-    ListTags(tags::ListArgs),
+    /// List the tags of instances
+    ListTags(tags::InstanceListArgs),
     /// Stop instances and remove them with their disks
     Remove(RemoveArgs),
 }
@@ -280,7 +280,7 @@ impl Command {
             Command::BatchCreate(args) => args.run(session).await,
             Command::AddTags(args) => tags::change_instances(session, Change::Add, args).await,
             Command::RemoveTags(args) => tags::change_instances(session, Change::Remove, args).await,
-            Command::ListTags(args) => tags::list(session, TagKind::Instance, args).await,
+            Command::ListTags(args) => tags::list_instances(session, args).await,
             Command::Remove(args) => remove(session, args).await,
         }
     }

@@ -51,9 +51,16 @@ fn why_as_json_is_what_the_daemon_said() {
 }
 
 #[test]
-fn why_wants_one_name_that_is_known() {
+fn why_explains_each_of_several_names() {
+    let node = Why { kind: "node".into(), name: "node01".into(), ..report() };
+    let done = FakeDaemon::script(vec![ok(report()), ok(&node)]).run(&["why", "--json", "vm1", "node01"]);
+    let printed: serde_json::Value = serde_json::from_str(&done.out).unwrap();
+    assert_eq!((done.code, printed), (0, serde_json::json!({"vm1": report(), "node01": node})));
+}
+
+#[test]
+fn why_wants_a_name_that_is_known() {
     assert_eq!(run_without_daemon(&["why"]).code, 1);
-    assert_eq!(run_without_daemon(&["why", "vm1", "vm2"]).code, 1);
     let unknown = Failure::unknown("Instance or node", "vm9");
     let done = FakeDaemon::script(vec![Reply::Refused(unknown), ok(AuditPage::default())]).run(&["why", "vm9"]);
     assert!(done.code == 1 && done.err.contains("Instance or node 'vm9' not known"), "{done:?}");

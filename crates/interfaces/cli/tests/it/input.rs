@@ -78,7 +78,7 @@ fn a_mistake_is_told_what_was_probably_meant() {
         ("gnt-instance add --disk 0:sise=1g a", 1, "'sise' is not supported. Did you mean 'size'?\n"),
         ("gnt-instance list nmae==1", 1, "Unknown field 'nmae' in the filter. Did you mean 'name'?\n"),
         ("gnt-instance grow-disk a 10g", 1, "\nExpected INSTANCE DISK AMOUNT, but got 'a' '10g'\n"),
-        ("why", 1, "\nMissing INSTANCE|NODE\n  INSTANCE|NODE: Name of an instance or a node\n"),
+        ("why", 1, "\nMissing INSTANCE|NODE\n  INSTANCE|NODE: Names of instances or nodes\n"),
     ] {
         let done = refused(line);
         assert!(done.code == code && done.err.contains(told), "{line}: {done:?}");

@@ -49,18 +49,25 @@ fn every_noun_has_list_and_info() {
 
 #[test]
 fn a_command_on_instances_takes_a_tag() {
-    // These name a new instance, one that may exist only in a backup or an export, or what belongs to just one.
-    let exceptions = "backup attach, backup files, backup forget, backup import, backup mount, backup picture, \
-        backup remove, instance add, instance cdrom insert, instance clone, instance console, snapshot info, \
-        snapshot nbd";
+    let exceptions = [
+        ("it names a new instance", "instance add, instance clone, instance import, instance rename, backup import"),
+        ("its arguments are no instances", "instance batch-create, instance list-fields"),
+        (
+            "the instance may exist only in a backup or an export",
+            "backup attach, backup files, backup forget, backup mount, backup picture, backup remove",
+        ),
+        ("it is about what only one has", "instance cdrom insert, instance console, snapshot info, snapshot nbd"),
+    ];
     let mut lacking = Vec::new();
     for (words, command) in commands() {
-        let first = command.get_positionals().next().and_then(|first| first.get_value_names()?.first());
-        if first.is_some_and(|name| name == "INSTANCE") && !has(&command, "tag") {
+        let Some(first) = command.get_positionals().next() else { continue };
+        let name = first.get_value_names().and_then(|names| names.first());
+        let is_on_instances = words.starts_with("instance ") || name.is_some_and(|name| name.starts_with("INSTANCE"));
+        if is_on_instances && !has(&command, "tag") {
             lacking.push(words);
         }
     }
-    lacking.retain(|words| !exceptions.split(", ").any(|exception| exception == words));
+    lacking.retain(|words| exceptions.iter().flat_map(|(_, all)| all.split(", ")).all(|exception| exception != words));
     assert_eq!(lacking, [""; 0]);
 }
 
@@ -124,6 +131,14 @@ fn a_tag_runs_the_command_for_each_instance_also_after_a_failure() {
         });
         assert_eq!(Vec::from_iter(submitted), ["a", "c"]);
     }
+}
+
+#[test]
+fn the_tags_of_several_instances_are_printed_by_name() {
+    let tags = |tags: &[&str]| ok(json!({"fields": [], "data": [[[0, tags]]]}));
+    let replies = vec![tagged(&[("a", "class"), ("c", "class")]), tags(&["class"]), tags(&["class", "exam"])];
+    let done = FakeDaemon::script(replies).run(&["instance", "list-tags", "--json", "--tag", "class"]);
+    assert_eq!((done.code, parsed(&done.out)), (0, json!({"a": ["class"], "c": ["class", "exam"]})));
 }
 
 #[test]
