@@ -7,16 +7,20 @@ use argon2::password_hash::PasswordHasher as _;
 use argon2::password_hash::phc::PasswordHash;
 use configuration::Operation;
 use model::limits::{JOB_OPCODES, PASSWORD_LENGTH};
-use model::{JobId, JobStatus, Secret, State};
+use model::user::UserChange;
+use model::{Command, JobId, JobStatus, Secret, State};
 use protocol::config::{ApplyConfigChange, PlanConfig};
 use protocol::handle::Answer;
 use protocol::reason::Reason;
+use protocol::users::PASSWORD_HASH_PREFIX;
 use protocol::wire::{ApiRequest as _, Request, Submit, requests};
 use protocol::{ErrorCode, Failure};
 
+use crate::backups::schedules;
 use crate::control::ControlPlane;
 use crate::requests::{as_master, confirmed_state};
 use crate::term::MasterTerm;
+use crate::{grants, user_groups, users};
 
 pub(crate) async fn export(state: Arc<State>, user: &str) -> Result<Answer, Failure> {
     let user = user.to_owned();
@@ -25,7 +29,36 @@ pub(crate) async fn export(state: Arc<State>, user: &str) -> Result<Answer, Fail
 
 pub(crate) async fn plan(term: &Arc<MasterTerm>, request: PlanConfig, user: &str) -> Result<Answer, Failure> {
     let (state, term, user) = (confirmed_state(&term.member).await?, Arc::clone(term), user.to_owned());
-    rpc::offload(move || PlanConfig::answer(&jobs::ops::config_plan(&state, &*term, &user, &request.document))).await
+    rpc::offload(move || {
+        let commands_of = |state: &State, request: Request| commands(state, request, &user);
+        PlanConfig::answer(&jobs::ops::config_plan(&state, &*term, &user, &request.document, &commands_of))
+    })
+    .await
+}
+
+/// Returns what one of a plan's requests would commit, unless it needs a secret or another machine.
+fn commands(state: &State, request: Request, by: &str) -> Option<Result<Vec<Command>, Failure>> {
+    let change_user = |user: String, mut change: UserChange| {
+        // A plan has only the reference to a password.
+        if let Some(password) = change.password_hash_mut() {
+            *password = Secret::new(PASSWORD_HASH_PREFIX.to_owned());
+        }
+        users::command(state, user, change, by)
+    };
+    let command = match request {
+        Request::SetSchedule(request) => schedules::change(state, request, agent::now()).map(Command::Backups),
+        Request::ChangeUser { user, change } => change_user(user, change),
+        Request::ChangeUserWithExpiry { user, change, expires } => {
+            let changes = [change, UserChange::SetExpiry(expires)];
+            return Some(changes.into_iter().map(|change| change_user(user.clone(), change)).collect());
+        }
+        Request::ChangeGrant { user, grant } => grants::command(state, user, &grant, by),
+        Request::AddUserGroup(request) => user_groups::add(state, request, by),
+        Request::ModifyUserGroup(request) => user_groups::modify(state, request, by),
+        Request::ChangeGroupGrant { name, grant } => user_groups::grant(state, name, &grant, by),
+        _ => return None,
+    };
+    Some(command.map(|command| vec![command]))
 }
 
 /// Handles the operations of a change as if `user` had sent each of them.

@@ -119,6 +119,11 @@ fn a_file_makes_a_cluster_whose_export_makes_an_equal_one() {
     let before = export(&first);
     assert_eq!(first.run("node01", "cardume config diff /run/site.toml").code(), 4);
     first.fails("cardume config apply -f /run/site.toml", &["env:PASSWORD", "Nothing was changed"]);
+    for (good, bad, key) in [("10.0.0.80:80", "10.0.0.80:0", "services.www"), ("[users.ana]", "[users.\"a b\"]", "a b")]
+    {
+        write(&first, "/run/bad.toml", &SITE.replace(good, bad));
+        first.fails("cardume config diff /run/bad.toml", &[key]);
+    }
     assert_eq!(export(&first), before);
     first.ok("node01", &format!("{SECRETS}; cardume config apply -f /run/site.toml"));
     assert_eq!(first.ok("node01", "cardume config apply /run/site.toml"), "No differences.\n");

@@ -205,7 +205,7 @@ fn the_plan_of_a_file_says_what_it_costs_and_has_the_faults_that_need_no_node() 
     let lab = lab();
     let term = lab.become_master(1);
     let plan = |document: serde_json::Value| {
-        jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap())
+        jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap(), &|_, _| None)
     };
     let (up, memory) = (json!({"state": "up"}), "if node01 fails, node02 needs");
     let new = |state: &str| {
@@ -270,12 +270,13 @@ fn a_plan_has_the_refusals_of_its_operations_after_its_earlier_changes() {
         (json!({"services": {"a": service("10.0.0.80:80"), "b": service("10.0.0.80:81")}}), ""),
         (json!({"instances": instance, "services": {"a": {"address": "10.0.0.80:80", "instance_name": "new"}}}), ""),
         (json!({"networks": connected}), "networks.own.connections"),
-        // The rehearsal can't add a user, so it does not know that the project's member will exist.
+        // No request is rehearsed here, so the scratch state lacks the project's member.
         (json!({"users": {"ana": {"role": "read", "password": "env:A"}}, "projects": {"a": {"members": ["ana"]}}}), ""),
         (json!({"projects": {"a": {"members": ["ana"]}}}), "projects.a.members"),
     ] {
         let before = lab.state();
-        let plan = jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap());
+        let plan =
+            jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap(), &|_, _| None);
         let found = Vec::from_iter(plan.faults.iter().map(|fault| fault.path.join(".")));
         assert_eq!(found.join(" "), keys, "{document}: {:?}", plan.faults);
         assert!(lab.state() == before && lab.take_journal().is_empty(), "{document}");
@@ -287,7 +288,7 @@ fn a_plan_warns_of_a_removal_that_would_be_refused() {
     let lab = Lab::after(crate::services::set_up);
     lab.run_to_success(crate::services::instance("web", json!({"network": "a"})));
     let (term, document) = (lab.become_master(1), json!({"complete": ["networks"]}));
-    let plan = jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap());
+    let plan = jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap(), &|_, _| None);
     assert!(plan.faults.is_empty() && plan.warnings.len() == 1, "{plan:?}");
     assert!(plan.warnings[0].starts_with("--prune can't remove network 'a': "), "{plan:?}");
 }

@@ -16,6 +16,7 @@ use protocol::wire::Request;
 use protocol::{ErrorCode, Failure, FailureExt, Opcode};
 use serde_json::{Value, json};
 
+use super::CommandsOf;
 use super::scratch::Scratch;
 use crate::context::{Context, Halt};
 use crate::ops::instance::create;
@@ -28,6 +29,7 @@ const JOB: JobId = JobId(u64::MAX);
 pub(super) struct Rehearsal<'a> {
     world: &'a dyn World,
     caller: &'a str,
+    commands_of: CommandsOf<'a>,
     scratch: Arc<Scratch>,
     /// The [words] in the names of the objects whose changes the scratch state lacks.
     unsettled: BTreeSet<String>,
@@ -37,23 +39,43 @@ pub(super) struct Rehearsal<'a> {
 }
 
 impl<'a> Rehearsal<'a> {
-    pub fn new(state: &State, world: &'a dyn World, caller: &'a str) -> Self {
+    pub fn new(state: &State, world: &'a dyn World, caller: &'a str, commands_of: CommandsOf<'a>) -> Self {
         let scratch = Arc::new(Scratch::new(state, world));
-        Self { world, caller, scratch, unsettled: BTreeSet::new(), stand_ins: BTreeSet::new(), lacks_pool: false }
+        Self {
+            world,
+            caller,
+            commands_of,
+            scratch,
+            unsettled: BTreeSet::new(),
+            stand_ins: BTreeSet::new(),
+            lacks_pool: false,
+        }
     }
 
     /// Fails if an operation is sure to be refused after those that were checked before it.
     pub fn check(&mut self, change: &Change, operation: &Operation) -> Result<(), Failure> {
-        let opcode = match operation {
-            Operation::Job(opcode) => &**opcode,
-            Operation::Request(request) if matches!(**request, Request::HaSwitch { on: false }) => {
-                return protection::check_disarming(&self.scratch.state()).at("armed");
-            }
-            Operation::Request(_) => {
-                self.unsettled.extend(words(&change.name));
-                return Ok(());
-            }
+        match operation {
+            Operation::Job(opcode) => self.check_opcode(change, opcode),
+            Operation::Request(request) => self.check_request(change, request),
+        }
+    }
+
+    fn check_request(&mut self, change: &Change, request: &Request) -> Result<(), Failure> {
+        if matches!(request, Request::HaSwitch { on: false }) {
+            return protection::check_disarming(&self.scratch.state()).at("armed");
+        }
+        let commands = (self.commands_of)(&self.scratch.state(), request.clone());
+        let apply = |commands| self.scratch.apply(commands).map_err(Failure::from);
+        let refusal = match commands.map(|commands| commands.and_then(apply)) {
+            Some(Ok(_)) => return Ok(()),
+            Some(Err(failure)) if !self.depends_on_gap(change, &words(&json!(request).to_string())) => Err(failure),
+            Some(Err(_)) | None => Ok(()),
         };
+        self.unsettled.extend(words(&change.name));
+        refusal
+    }
+
+    fn check_opcode(&mut self, change: &Change, opcode: &Opcode) -> Result<(), Failure> {
         // Guests start after all other changes.
         if matches!(opcode, Opcode::InstanceStartup(_))
             || matches!(opcode, Opcode::InstanceSetParams(op) if self.stand_ins.contains(&op.instance_name))
@@ -123,10 +145,6 @@ impl<'a> Rehearsal<'a> {
         if change.references.iter().any(|reference| blamed.contains(&json!(reference).to_string())) {
             return true;
         }
-        // Whatever has used the object may have been changed or removed.
-        if change.action == Action::Remove && !self.unsettled.is_empty() {
-            return true;
-        }
         // A creation also uses the default pool and the default image, which it does not name.
         if let Opcode::InstanceCreate(op) = opcode {
             let template = create::plan::template(&self.scratch.state(), op);
@@ -146,7 +164,13 @@ impl<'a> Rehearsal<'a> {
                 | Opcode::ServiceSetParams(_)
         );
         let named = words(&input.to_string());
-        !named.is_disjoint(&self.unsettled) || !suits_stand_ins && !named.is_disjoint(&self.stand_ins)
+        self.depends_on_gap(change, &named) || !suits_stand_ins && !named.is_disjoint(&self.stand_ins)
+    }
+
+    /// Returns whether an operation with these words may depend on a change that the scratch state lacks. A removal
+    /// depends on whatever has used its object.
+    fn depends_on_gap(&self, change: &Change, named: &BTreeSet<String>) -> bool {
+        !named.is_disjoint(&self.unsettled) || change.action == Action::Remove && !self.unsettled.is_empty()
     }
 
     /// Gives the scratch state the effect of an opcode that has not run to its end. Returns `false` if that is unknown.
