@@ -74,6 +74,7 @@ pub(super) fn check(found: &mut Findings<'_>) -> BTreeSet<NodeId> {
     }
     let instances: BTreeMap<&String, &Instance> = found.instances().map(|it| (&it.name, it)).collect();
     let (mut manual, mut first) = (BTreeSet::new(), None);
+    let is_off = state.cluster.as_ref().is_some_and(|it| !it.ha);
     for plan in &plans {
         let Some((id, _)) = state.node_by_name(&plan.node) else { continue };
         if let Some(why) = plan.note.as_deref().or_else(|| why_no_commit_without(found, id)) {
@@ -85,10 +86,10 @@ pub(super) fn check(found: &mut Findings<'_>) -> BTreeSet<NodeId> {
         for planned in plan.instances.iter().filter(|it| it.to.is_none()) {
             let name = &planned.instance;
             let is_meant = |it: &&Instance| it.disk_template.is_mirrored() || is_eligible(state, it);
-            if !plan.automatic || found.has(Code::SingleCopy, name) {
-                // The cause has a problem of its own, and hides any other.
-                found.keep(Code::NoTakeoverTarget, name);
-            } else if instances.get(name).is_some_and(is_meant) {
+            // Such a cause has a problem of its own. It ends none that is open, which would return after each reboot.
+            let is_explained = !plan.automatic || found.has(Code::SingleCopy, name);
+            let is_open = || !is_off && recorded(state, Code::NoTakeoverTarget, name).is_some();
+            if (!is_explained || is_open()) && instances.get(name).is_some_and(is_meant) {
                 let text = format!("If {} fails, no node takes {name} over: {}.", plan.node, planned.reason);
                 let advice = "Give another node what it lacks. 'cardume ha plan' shows the whole plan.";
                 found.add(Code::NoTakeoverTarget, name, Warning, text, advice);
@@ -96,7 +97,7 @@ pub(super) fn check(found: &mut Findings<'_>) -> BTreeSet<NodeId> {
         }
     }
     if let Some(text) = first {
-        let (text, advice) = if state.cluster.as_ref().is_some_and(|it| !it.ha) {
+        let (text, advice) = if is_off {
             ("Automatic failover is switched off.", "Switch it on with 'cardume ha arm'.")
         } else if found.survey.voters.len() < ha_rules::STRICT_VOTERS {
             let advice = "Add a witness: 'cardume node add --master-capable=no --vm-capable=no NAME'.";

@@ -132,7 +132,7 @@ fn unmanaged(found: &mut Findings<'_>, instance: &Instance) {
 fn crash_dump(found: &mut Findings<'_>, instance: &Instance) {
     let name = &instance.name;
     match (found.survey.facts(instance.primary), instance.run) {
-        (None, _) => found.keep(Code::CrashDump, name),
+        (None, Some(_)) => found.keep(Code::CrashDump, name),
         (Some(facts), Some(run)) if facts.probes.crash_dumps.contains(&run) => {
             let advice = format!(
                 "It should reboot by itself; see 'cardume instance console {name}'. The dump is on its own disk."
@@ -162,12 +162,12 @@ fn halted(found: &mut Findings<'_>, instance: &Instance) {
 }
 
 fn unplugged_usb(found: &mut Findings<'_>, instance: &Instance) {
-    let name = &instance.name;
+    let (name, Some(run)) = (&instance.name, instance.run) else { return };
     let Some(by_run) = found.survey.facts(instance.primary).and_then(|facts| facts.probes.unplugged_usb.as_ref())
     else {
         return found.keep(Code::UsbUnplugged, name);
     };
-    let Some(devices) = instance.run.and_then(|run| by_run.get(&run)) else { return };
+    let Some(devices) = by_run.get(&run) else { return };
     let devices = Vec::from_iter(devices.iter().map(ToString::to_string)).join(", ");
     let node = found.state.node_name(instance.primary);
     let text = format!("{name} has lost USB devices that were unplugged from {node}: {devices}.");

@@ -112,7 +112,8 @@ fn silences(found: &mut Findings<'_>, reports: &Reports<'_>) {
     }
     if reports.values().any(Option::is_none) {
         for problem in state.problems.values().filter(|problem| problem.code == Code::GuestSilent.as_str()) {
-            if state.instance_by_name(&problem.name).is_some_and(|instance| instance.owner.is_some()) {
+            let instance = state.instance_by_name(&problem.name);
+            if instance.is_some_and(|instance| instance.owner.is_some() && state.watches_network(instance)) {
                 found.keep(Code::GuestSilent, &problem.name);
             }
         }

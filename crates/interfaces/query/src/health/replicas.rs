@@ -164,7 +164,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 copies.in_sync, copies.wanted
             );
             found.add(Code::Resync, name, Warning, text, advice);
-        } else if found.survey.facts(instance.primary).is_none() {
+        } else if found.survey.facts(instance.primary).is_none() && is_up(found.node_state(instance.primary)) {
             found.keep(Code::Resync, name);
         }
     }
@@ -173,7 +173,12 @@ pub(super) fn check(found: &mut Findings<'_>) {
 /// An idle guest's replica stays in the in-sync set without a connection, so its copy still counts.
 fn check_connections(found: &mut Findings<'_>, instance: &Instance) {
     let (state, survey, name) = (found.state, found.survey, &instance.name);
-    let Some(facts) = survey.facts(instance.primary) else { return found.keep(Code::ReplicaDisconnected, name) };
+    let Some(facts) = survey.facts(instance.primary) else {
+        if instance.owner.is_some() {
+            found.keep(Code::ReplicaDisconnected, name);
+        }
+        return;
+    };
     let lost = facts.storage.disconnected.iter().find(|lost| {
         let mirror = instance.disks.iter().find(|disk| disk.id == lost.disk).and_then(|disk| disk.mirror.as_ref());
         let mut replicas = mirror.into_iter().flat_map(|mirror| mirror.replicas.values());

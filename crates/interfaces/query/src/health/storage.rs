@@ -89,7 +89,10 @@ fn missing_disk(found: &mut Findings<'_>, instance: &Instance) {
         let Some((failed, missing)) =
             facts.and_then(|facts| Some((&facts.storage.failed, facts.probes.missing_disks.as_ref()?)))
         else {
-            found.keep(Code::DiskMissing, name);
+            // An absent secondary has the problem `single_copy`, and must not prolong one that the primary had.
+            if node == instance.primary || super::replicas::is_up(found.node_state(node)) {
+                found.keep(Code::DiskMissing, name);
+            }
             continue;
         };
         // A failed replica is the problem `single_copy`.

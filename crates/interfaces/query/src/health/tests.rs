@@ -14,6 +14,7 @@ use super::*;
 
 mod ceph;
 mod configuration;
+mod endings;
 mod ft;
 mod guests;
 mod inspection;
