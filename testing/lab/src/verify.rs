@@ -2,10 +2,11 @@
 
 /// Words of the warnings that a lab has without any fault of the cluster: from its host, from the commands that it allows
 /// on the witness, and from a test that repeats a fault.
-const EXPECTED: [&str; 5] = [
+const EXPECTED: [&str; 6] = [
     "it has no usable KVM",
     "The file system of /var/lib",
     "is on ZFS or btrfs",
+    "An fsync in the state directory",
     "--witness-commands=no",
     "keep ending and beginning again",
 ];

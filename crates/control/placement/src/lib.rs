@@ -35,7 +35,7 @@ pub use destination::{Candidate, Destination, Destinations, MigrationTargets, bo
 pub use host::{Host, Inventory, TrialOutcome};
 pub use memory::{Memory, memory_percent, promised_mib};
 pub use model::image::CDROMS;
-pub use needs::{Need, needs, needs_of, vnc_address};
+pub use needs::{Need, needs, needs_of, open_vnc_port, vnc_address};
 pub use rules::Occupancy;
 
 /// Why an instance is to run on a node.

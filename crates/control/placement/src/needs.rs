@@ -129,6 +129,12 @@ pub fn vnc_address(hv: &Params, port: Option<u16>) -> Option<SocketAddr> {
     Some(SocketAddr::new(text(hv, hv_key!(vnc_bind_address))?.parse().ok()?, port?))
 }
 
+/// Returns the port of an instance's VNC server, if that is configured to listen on all addresses.
+pub fn open_vnc_port(state: &State, instance: &Instance) -> Option<u16> {
+    let port = instance.network_port?;
+    vnc_address(&state.hvparams_of(instance, &instance.hvparams), Some(port))?.ip().is_unspecified().then_some(port)
+}
+
 /// The needs of an instance as it is configured.
 pub fn needs_of(state: &State, instance: &Instance) -> Vec<Need> {
     let nics: Vec<Params> = instance.nics.iter().map(|nic| state.nicparams_of(instance, nic)).collect();

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-const PORT: u16 = 53;
+pub const PORT: u16 = 53;
 /// How long a client may cache a record, in seconds.
 const RECORD_TTL: u32 = 30;
 /// The same for the absence of a record. It is short, so that a new guest is soon found.

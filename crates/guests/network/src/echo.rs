@@ -66,12 +66,22 @@ pub async fn reply(segment: Segment, local: Ipv4Addr, peers: &BTreeSet<Ipv4Addr>
 
 /// Sends a frame whose payload is padded to `length`.
 async fn send(segment: Segment, kind: u8, local: Ipv4Addr, peer: Ipv4Addr, length: usize) -> io::Result<()> {
+    let mut payload = [&[kind][..], &local.octets()].concat();
+    payload.resize(length.max(payload.len()), 0);
+    send_frame(segment, (local, peer), DESTINATION, &[&ETHER_TYPE[..], &payload].concat()).await
+}
+
+/// Sends a frame from one endpoint to another. `content` begins with the EtherType.
+pub(crate) async fn send_frame(
+    segment: Segment,
+    (local, peer): (Ipv4Addr, Ipv4Addr),
+    destination: [u8; 6],
+    content: &[u8],
+) -> io::Result<()> {
     // RFC 7348: the flag for a valid VNI, and the VNI in the upper three bytes of the second word.
     let header = [0x0800_0000, segment.vni() << 8].map(u32::to_be_bytes).concat();
     // The peer learns the source, so each endpoint has its own.
     let source = [&[0x06, 0xcd][..], &local.octets()].concat();
-    let mut payload = [&[kind][..], &local.octets()].concat();
-    payload.resize(length.max(payload.len()), 0);
-    let datagram = [&header[..], &DESTINATION, &source, &ETHER_TYPE, &payload].concat();
+    let datagram = [&header[..], &destination, &source, content].concat();
     UdpSocket::bind((local, 0)).await?.send_to(&datagram, (peer, PORT)).await.map(drop)
 }

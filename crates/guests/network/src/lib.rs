@@ -21,6 +21,7 @@ pub mod attachment;
 pub mod bridge;
 pub mod dhcp;
 pub mod dns;
+pub mod dns_probe;
 pub mod echo;
 mod error;
 pub mod first_frame;

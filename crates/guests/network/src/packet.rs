@@ -130,11 +130,11 @@ fn attach(socket: &OwnedFd, mut filter: Vec<libc::sock_filter>) -> io::Result<()
     })
 }
 
-/// Opens a socket that gets a copy of the TCP packets to this node that match `pattern` and have passed its firewall.
+/// Opens a socket that gets a copy of a protocol's packets to this node that match `pattern` and have passed its firewall.
 /// Others may be queued from before the filter applied.
-pub(crate) fn tcp_copies(pattern: &[(u32, u8)]) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn copies(protocol: SockProtocol, pattern: &[(u32, u8)]) -> io::Result<AsyncFd<OwnedFd>> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Tcp)?;
+    let socket = socket(AddressFamily::Inet, SockType::Raw, flags, protocol)?;
     attach(&socket, filter(pattern))?;
     // SAFETY: an `OwnedFd` returns the same descriptor for its whole lifetime and keeps it open.
     Ok(unsafe { AsyncFd::register(socket) }?)

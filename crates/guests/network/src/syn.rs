@@ -8,6 +8,7 @@ use std::net::SocketAddrV4;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use nix::sys::socket::SockProtocol;
 use tokio::io::Interest;
 use tokio::time::timeout;
 
@@ -31,7 +32,7 @@ pub async fn arrives(address: SocketAddrV4, within: Duration) -> io::Result<bool
     // The port may be that of a busy connection, whose packets must not fill the socket. A SYN has two more flags if it
     // offers ECN, so the filter can't name the byte; it names the acknowledgment number, which is zero only there.
     pattern.extend((ACKNOWLEDGMENT_OFFSET..).zip([0; 4]));
-    let socket = packet::tcp_copies(&pattern)?;
+    let socket = packet::copies(SockProtocol::Tcp, &pattern)?;
     let attempt = async {
         loop {
             let mut start = [0; FLAGS_OFFSET + 1];

@@ -125,6 +125,10 @@ mod long {
         cluster.ok("node02", "cardume job cancel --kill $(cardume job list --running --no-headers -o id)");
         assert_eq!(command.finish(WAIT_TIMEOUT).unwrap().code(), 1);
         assert_eq!(open(), [false; 2]);
+        // The port of node01 is closed too, but no firewall hides it.
+        let verify = cluster.run("node01", "cardume cluster verify").stdout;
+        assert!(verify.contains("node01 cannot reach TCP port 80 of node02"), "{verify}");
+        assert!(!verify.contains("port 80 of node01") && verify.contains("it is unknown whether"), "{verify}");
     }
 
     #[test]

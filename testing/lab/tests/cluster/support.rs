@@ -457,8 +457,8 @@ impl Cluster {
         }
         self.wait_for_exempt(on, &[]);
         let verify = self.run(on, "gnt-cluster verify");
-        // This warning is expected as long as there are too few voters.
-        let is_expected = |line: &str| line.contains("there is no automatic failover");
+        // These warnings are expected as long as there are too few voters, or the test keeps a node offline.
+        let is_expected = |line: &str| line.contains("is no automatic failover") || line.contains("is marked offline");
         let warns = lab::warnings(&verify.stdout).any(|line| !is_expected(line));
         assert!(verify.status.success() && !warns, "{}{}", verify.stdout, verify.stderr);
     }

@@ -72,4 +72,5 @@ mod texts;
 mod timelines;
 mod transcript;
 mod updates;
+mod verify;
 mod wrong_inputs;

@@ -1,6 +1,6 @@
 //! The master's dealings with directories: their settings, sign-ins, and the periodic checks of their users.
 //!
-//! Only the master asks a directory. It does so on threads of their own and within a time limit, and holds nothing
+//! Only the master asks a directory about users. It does so on threads of their own and within a time limit, and holds nothing
 //! meanwhile that another request needs: the directory may be a guest of this cluster that has just failed.
 
 pub(crate) mod recheck;
@@ -98,6 +98,16 @@ async fn ask<T: Send + 'static>(question: impl Future<Output = Result<T, Error>>
         Ok(Err(_)) => Err(Error::Unavailable(format!("it has not answered within {} s", QUESTION_TIMEOUT.as_secs()))),
         // The LDAP library panics at an entry that breaks the protocol.
         Err(_) => Err(Error::Unavailable("its answer is malformed".into())),
+    }
+}
+
+/// Finds out whether this node could ask a directory if it were the master.
+pub(crate) async fn probe(member: &agent::Member, directory: &Directory) -> Result<(), Failure> {
+    let mut directory = directory.clone();
+    directory.secret.0 = member.decrypt(&directory.secret.0)?;
+    match ask(settings::check(directory)).await {
+        Err(Error::Unavailable(why)) => Err(Failure::failed(why)),
+        Ok(_) | Err(Error::Refused(_) | Error::WrongPassword) => Ok(()),
     }
 }
 

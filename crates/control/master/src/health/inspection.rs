@@ -99,7 +99,7 @@ impl MasterTerm {
 pub async fn probe_now(member: &Member, agent: &Agent, cache: &HealthCache) {
     tokio::join!(
         agent.try_start(member),
-        links::probe_ports(member, &agent.probes, &cache.ports),
+        links::probe_ports(member, &agent.probes, &cache.ports, true),
         replicas::probe(agent, &cache.storage),
         targets::probe_all(member, &agent.probes),
         agent.observer.probe_neighbours(member, &agent.probes)

@@ -6,9 +6,10 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use agent::networks::{VXLAN_PORT, probe_vxlan, syn_arrives};
+use agent::networks::{DNS_PORT, VXLAN_PORT, probe_dns, probe_vxlan, syn_arrives};
 use agent::{Config, Member, SharedProbes};
 use futures::future::join_all;
+use model::certificate::Challenge;
 use model::links::NodeNetwork;
 use model::{Disk, Instance, Level, Node, NodeId, State};
 use protocol::health::{NodePort, Traffic};
@@ -16,6 +17,7 @@ use query::health::{LinkWatch, Passed, PortWatch};
 use rpc::Lane;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 /// Path on the node port: runs [`await_connection`].
 pub const AWAIT_PATH: &str = "/health/await-connection";
@@ -25,11 +27,15 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for ports while all are open. Each probe is a new connection.
 const PORT_INTERVAL: Duration = Duration::from_secs(20);
+/// The interval for the ports of [`outsiders_ports`].
+const OUTSIDERS_INTERVAL: Duration = Duration::from_mins(15);
 /// The interval while a change awaits its confirmation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The most nodes that one server probes, so that the cost does not grow with the square of the cluster's size.
 const MAX_PEERS: usize = 8;
+/// The most private networks whose DNS is probed. A firewall's rule usually covers them all.
+const MAX_NETWORKS: usize = 8;
 
 /// Keeps the facts about links current, until it is dropped.
 pub(super) async fn watch(member: &Member, results: &SharedProbes) {
@@ -107,44 +113,88 @@ fn common_instances(state: &State, one: NodeId, other: NodeId) -> impl Iterator<
     state.instances.values().filter(move |instance| is_on(instance, one) && is_on(instance, other))
 }
 
+/// The verdicts on ports, by who uses them.
+#[derive(Default)]
+pub(super) struct Ports {
+    of_nodes: PortWatch,
+    of_outsiders: PortWatch,
+}
+
 /// Keeps the facts about ports current, until it is dropped.
-pub(super) async fn watch_ports(member: &Member, results: &SharedProbes, ports: &Mutex<PortWatch>) {
+pub(super) async fn watch_ports(member: &Member, results: &SharedProbes, ports: &Mutex<Ports>) {
+    let mut due = Instant::now();
     loop {
-        let are_open = probe_ports(member, results, ports).await;
+        let are_all_due = Instant::now() >= due;
+        if are_all_due {
+            due = Instant::now() + OUTSIDERS_INTERVAL;
+        }
+        let are_open = probe_ports(member, results, ports, are_all_due).await;
         guard::next_tick(if are_open { PORT_INTERVAL } else { PROBE_INTERVAL }).await;
     }
 }
 
-/// Probes the ports until each has a verdict, and returns whether none is blocked.
-pub(super) async fn probe_ports(member: &Member, results: &SharedProbes, ports: &Mutex<PortWatch>) -> bool {
-    let mut watch = ports.lock().await;
+/// Probes the ports until each has a verdict, and returns whether none is blocked that must be open. Those of outsiders
+/// are probed if `are_all_due`, and while one of them is a problem.
+pub(super) async fn probe_ports(
+    member: &Member,
+    results: &SharedProbes,
+    ports: &Mutex<Ports>,
+    are_all_due: bool,
+) -> bool {
+    let mut ports = ports.lock().await;
     // An older daemon does not reply to the probe of VXLAN.
     if member.state().level < Level::NETWORK_PROBES {
         return true;
     }
-    while !watch.record(failing_ports(member).await) {
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-    let blocked = watch.blocked();
-    results.lock().blocked_ports.insert(blocked).is_empty()
+    let Ports { of_nodes, of_outsiders } = &mut *ports;
+    let is_fine = |watch: &PortWatch| watch.blocked().iter().all(|it| it.port.traffic == Traffic::Vnc);
+    let has_outsiders = are_all_due || !is_fine(of_outsiders);
+    let nodes = async {
+        loop {
+            let needed = needed_ports(&member.state(), member.id, &member.config);
+            if of_nodes.record(failing_ports(member, needed).await) {
+                break;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let outsiders = async {
+        if has_outsiders {
+            let (state, own) = (member.state(), member.id);
+            let needed = rpc::offload(move || outsiders_ports(&state, own)).await;
+            while !of_outsiders.record(failing_ports(member, needed.clone()).await) {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    };
+    tokio::join!(nodes, outsiders);
+    results.lock().blocked_ports = Some([of_nodes.blocked(), of_outsiders.blocked()].concat());
+    is_fine(of_nodes) && is_fine(of_outsiders)
 }
 
 /// Runs one round, and returns the error of each port that has failed although its node answers at that address.
-async fn failing_ports(member: &Member) -> BTreeMap<NodePort, String> {
+async fn failing_ports(member: &Member, ports: BTreeSet<NodePort>) -> BTreeMap<NodePort, String> {
     let state = &member.state();
-    let probes = needed_ports(state, member.id, &member.config).into_iter().map(|port| async move {
+    let probes = ports.into_iter().map(|port| async move {
         let timeout = probe_timeout(state);
         let outcome = match port.traffic {
             Traffic::Vxlan => probe_vxlan(state, member.id, *port.address.ip(), timeout).await?,
-            Traffic::Cluster | Traffic::Replication | Traffic::Api | Traffic::KernelDrbd => {
-                connect(port.address, timeout).await
+            Traffic::Dns => {
+                let outcome = probe_dns(state, member.id, *port.address.ip(), timeout).await?;
+                return outcome.is_err().then(|| (port, "a firewall drops it".to_owned()));
             }
+            Traffic::Cluster
+            | Traffic::Replication
+            | Traffic::Api
+            | Traffic::KernelDrbd
+            | Traffic::Acme
+            | Traffic::Vnc => connect(port.address, timeout).await,
         };
         let why = match outcome.err()?.kind() {
             kind @ ErrorKind::ConnectionRefused => match is_reached(member, port, timeout).await {
                 Some(false) => "a firewall rejects it".into(),
-                // DRBD listens only while it has no peer.
-                _ if port.traffic == Traffic::KernelDrbd => return None,
+                // DRBD listens only while it has no peer, ACME's port is open only for an order, and a guest may stop.
+                _ if matches!(port.traffic, Traffic::KernelDrbd | Traffic::Acme | Traffic::Vnc) => return None,
                 Some(true) => "nothing listens there".into(),
                 None => kind.to_string(),
             },
@@ -226,6 +276,33 @@ fn needed_ports(state: &State, from: NodeId, config: &Config) -> BTreeSet<NodePo
     ports
 }
 
+/// Returns the ports that a server probes in place of guests, administrators and the certificate authority.
+fn outsiders_ports(state: &State, from: NodeId) -> BTreeSet<NodePort> {
+    let mut ports = BTreeSet::new();
+    if state.nodes.get(&from).is_none_or(Node::is_witness) {
+        return ports;
+    }
+    let mut add =
+        |node, traffic, ip, port| ports.insert(NodePort { node, traffic, address: SocketAddrV4::new(ip, port) });
+    for (&node, peer) in peers(state, from).filter(|(_, peer)| !peer.dead && !peer.is_witness()) {
+        if state.acme.as_ref().is_some_and(|stored| stored.settings.challenge == Challenge::Http) {
+            add(node, Traffic::Acme, peer.primary_ip, acme::HTTP_PORT);
+        }
+        let running = state.instances.values().filter(|it| it.primary == node && it.run.is_some());
+        let consoles = BTreeSet::from_iter(running.filter_map(|instance| placement::open_vnc_port(state, instance)));
+        for port in consoles.first().into_iter().chain(consoles.last()) {
+            add(node, Traffic::Vnc, peer.primary_ip, *port);
+        }
+    }
+    if state.gateway_node() == Some(from) {
+        let private = state.networks.values().filter(|network| network.is_private());
+        for gateway in private.filter_map(|network| network.settings.gateway).take(MAX_NETWORKS) {
+            add(from, Traffic::Dns, gateway, DNS_PORT);
+        }
+    }
+    ports
+}
+
 #[cfg(test)]
 mod tests {
     use model::testing::{INSTANCE, mirrored};
@@ -245,5 +322,20 @@ mod tests {
         let to_server = ["10.0.0.6:5081", "10.1.0.6:5081", "10.1.0.6:5082", "10.1.0.6:11003", "10.0.0.6:5080"];
         assert_eq!(of(1), [&to_server[..], &["10.0.0.7:5081"]].concat());
         assert_eq!(of(3), ["10.0.0.5:5081", "10.0.0.6:5081"]);
+    }
+
+    #[test]
+    fn another_server_probes_a_console_that_is_open_to_the_network() {
+        let mut state = mirrored("ccw", 2);
+        let up = model::Command::Own { instance: INSTANCE, node: NodeId(1) };
+        model::testing::run(&mut state, vec![up]).unwrap();
+        for (address, expected) in [("127.0.0.1", ""), ("0.0.0.0", "10.0.0.5:5900")] {
+            let instance = state.instances.get_mut(&INSTANCE).unwrap();
+            (instance.hypervisor, instance.network_port) = ("kvm".into(), Some(5900));
+            instance.hvparams.insert("vnc_bind_address".into(), model::ParamValue::Text(address.into()));
+            let of =
+                |node| String::from_iter(outsiders_ports(&state, NodeId(node)).iter().map(|it| it.address.to_string()));
+            assert_eq!([1, 2, 3].map(of), ["", expected, ""]);
+        }
     }
 }

@@ -20,7 +20,7 @@ use model::{Command, Job, Level, NodeId, State};
 use parking_lot::Mutex;
 use protocol::health::{HealthReport, NodeFacts, Probes, StorageFacts};
 use protocol::op::JobClass;
-use query::health::{Answer, ClockWatch, PortWatch, Survey, Tracker};
+use query::health::{Answer, ClockWatch, Survey, Tracker};
 use rpc::Lane;
 use tokio::time::Instant;
 
@@ -46,7 +46,7 @@ pub struct HealthCache {
     storage: Mutex<StorageFacts>,
     tracker: Mutex<Tracker>,
     clock: Mutex<ClockWatch>,
-    ports: tokio::sync::Mutex<PortWatch>,
+    ports: tokio::sync::Mutex<links::Ports>,
 }
 
 impl HealthCache {

@@ -1,4 +1,4 @@
-//! Probes what this server would use outside the cluster: fence devices, backup targets and alert targets.
+//! Probes what this server would use outside the cluster: fence devices, backup and alert targets, and directories.
 //!
 //! Most of these are used only by the master, or only in an emergency, so a server that can't reach one would otherwise
 //! find out when it is too late. A probe switches no power, sends no alert, and leaves nothing behind.
@@ -9,6 +9,7 @@ use agent::{Member, SharedProbes};
 use futures::future::join_all;
 use model::alert::Channel;
 use model::backup::{Location, Repository};
+use model::directory::Directory;
 use model::{Fence, Level, NodeId, State};
 use protocol::Failure;
 use protocol::agent::FenceAction;
@@ -29,6 +30,7 @@ enum Probe<'a> {
     Fence(&'a Fence),
     Backup(&'a Repository),
     Alert(&'a Channel),
+    Directory(&'a Directory),
 }
 
 /// Keeps the facts about outside targets current, until it is dropped.
@@ -78,7 +80,9 @@ fn targets(state: &State, from: NodeId) -> Vec<(OutsideTarget, Probe<'_>)> {
         backups.map(|(name, target)| (OutsideTarget::Backup(name.clone()), Probe::Backup(&target.repository)));
     let alerts = state.alerts.targets.values();
     let alerts = alerts.map(|target| (OutsideTarget::Alert(target.name.clone()), Probe::Alert(&target.channel)));
-    fences.chain(backups).chain(alerts).collect()
+    let directories = state.accounts.directories.iter().filter(|_| own.may_be_master());
+    let directories = directories.map(|(name, it)| (OutsideTarget::Directory(name.clone()), Probe::Directory(it)));
+    fences.chain(backups).chain(alerts).chain(directories).collect()
 }
 
 impl Probe<'_> {
@@ -96,6 +100,7 @@ impl Probe<'_> {
                 timeout(BACKUP_TIMEOUT, agent::probe_repository(member, repository)).await.map_err(late)?
             }
             Probe::Alert(channel) => crate::alerts::probe(member, channel).await,
+            Probe::Directory(directory) => crate::directories::probe(member, directory).await,
         }
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use network::arp::{self, Answers, Lan, Mac, Question, Requests, TappedNic};
 use network::netns::NetNs;
-use network::syn;
+use network::overlay::Segment;
+use network::{dns_probe, syn};
 
 use crate::{pair, sh};
 
@@ -136,4 +137,22 @@ fn an_attempt_reaches_a_closed_port_unless_a_firewall_rejects_it() {
             assert_eq!(waiting.join().unwrap().unwrap().unwrap(), expected, "{rule}");
         });
     }
+}
+
+#[test]
+fn a_dns_probe_meets_the_rules_for_guests_and_has_no_verdict_off_the_gateway() {
+    let (node, _peer) = pair();
+    let (segment, endpoint, gateway) = (Segment(1), Ipv4Addr::new(10, 9, 0, 1), Ipv4Addr::new(10, 8, 0, 1));
+    node.configure(|net| async move { segment.ensure(&net, 1450, endpoint, &[PEER].into()).await }).unwrap();
+    let path = dns_probe::Path { segment, endpoint, guest: Ipv4Addr::new(10, 8, 0, 2), gateway, gateway_mac: PEER_MAC };
+    let passes = |ms| {
+        node.configure(|_| async move { Ok(dns_probe::passes(path, Duration::from_millis(ms)).await.ok()) }).unwrap()
+    };
+    shell(&node, "ip link set lo up; ip link set cdbr0001 address 02:00:00:00:00:02");
+    assert_eq!(passes(200), None);
+    shell(&node, "ip address add 10.8.0.1/24 dev cdbr0001");
+    assert_eq!(passes(10_000), Some(true));
+    let chain = "chain input { type filter hook input priority 0; iifname cdbr0001 udp dport 53 drop; }";
+    shell(&node, &format!("nft 'table ip site {{ {chain}; }}'"));
+    assert_eq!(passes(1000), Some(false));
 }

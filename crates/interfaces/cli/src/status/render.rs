@@ -71,7 +71,10 @@ pub(super) fn render(report: &HealthReport, all: bool, paint: Paint, zone: &Time
 }
 
 fn notes(report: &HealthReport, all: bool, paint: Paint, zone: &TimeZone) -> Vec<String> {
-    let Some(at) = report.inspected_at.filter(|_| !report.notes.is_empty()) else { return Vec::new() };
+    if report.notes.is_empty() {
+        return Vec::new();
+    }
+    let at = report.inspected_at.unwrap_or(report.at);
     if !all {
         return vec![String::new(), format!("There are {} note(s); --all shows them.", report.notes.len())];
     }

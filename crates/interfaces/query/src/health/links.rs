@@ -8,8 +8,8 @@ use model::links::NodeNetwork;
 use protocol::health::{BlockedPort, Code, FailingLink, NodePort, OutsideTarget, Traffic};
 use protocol::wire::NODE_PORT;
 
-use super::Findings;
 use super::replicas::is_up;
+use super::{Finding, Findings};
 
 /// The rounds in a row after which a link counts as failing, and as working again.
 const ROUNDS_TO_FAIL: u32 = 2;
@@ -211,24 +211,33 @@ fn ports(found: &mut Findings<'_>) {
     for (id, node) in state.nodes.iter().filter(|(id, _)| is_up(found.node_state(**id))) {
         let ports = survey.facts(*id).and_then(|facts| facts.probes.blocked_ports.as_ref());
         is_complete &= ports.is_some();
-        for BlockedPort { port, why } in ports.into_iter().flatten() {
+        // The problem `firewall_dropping` names the table.
+        let drops_dns = survey.facts(*id).is_some_and(|facts| !facts.probes.dropped_dns.is_empty());
+        let ports = ports.into_iter().flatten().filter(|it| !(drops_dns && it.port.traffic == Traffic::Dns));
+        for BlockedPort { port, why } in ports {
             blocked.entry(*port).or_insert((Vec::new(), why.as_str())).0.push(&node.name);
         }
     }
     for (id, node) in &state.nodes {
-        let own = Vec::from_iter(blocked.iter().filter(|(port, _)| port.node == *id));
+        let text_of = |(NodePort { traffic, address, .. }, (from, why)): &(&NodePort, &(Vec<&str>, &str))| {
+            let protocol = if matches!(traffic, Traffic::Vxlan | Traffic::Dns) { "UDP" } else { "TCP" };
+            let from = if *traffic == Traffic::Dns { "A guest".to_owned() } else { from.join(", ") };
+            let port = format!("{protocol} port {} of {} at {}", address.port(), node.name, address.ip());
+            format!("{from} cannot reach {port}, for {}: {why}.", purpose(state, *traffic))
+        };
+        let (consoles, own): (Vec<_>, Vec<_>) =
+            blocked.iter().filter(|(port, _)| port.node == *id).partition(|(port, _)| port.traffic == Traffic::Vnc);
+        if let Some(console) = consoles.first() {
+            let text = format!("{} That is right if the firewall admits only administrators.", text_of(console));
+            found.for_verify.push(Finding::warning(Finding::UNCHECKED_CODE, "cluster", found.cluster_name(), text));
+        }
         if own.is_empty() || !is_up(found.node_state(*id)) {
             if !is_complete {
                 found.keep(Code::PortBlocked, &node.name);
             }
             continue;
         }
-        let texts = own.iter().map(|(NodePort { traffic, address, .. }, (from, why))| {
-            let protocol = if *traffic == Traffic::Vxlan { "UDP" } else { "TCP" };
-            let (from, purpose) = (from.join(", "), purpose(state, *traffic));
-            let port = format!("{protocol} port {} of {} at {}", address.port(), node.name, address.ip());
-            format!("{from} cannot reach {port}, for {purpose}: {why}.")
-        });
+        let texts = own.iter().map(text_of);
         let is_private =
             |nic: &model::Nic| nic.network.and_then(|id| state.networks.get(&id)?.settings.private).is_some();
         let cuts_guests_off = own.iter().any(|(port, _)| port.traffic == Traffic::Vxlan)
@@ -245,6 +254,9 @@ fn purpose(state: &model::State, traffic: Traffic) -> String {
         Traffic::Replication => "disk replication".into(),
         Traffic::KernelDrbd => "kernel DRBD".into(),
         Traffic::Api => "the remote API and joining".into(),
+        Traffic::Acme => "the challenges of ACME".into(),
+        Traffic::Vnc => "VNC".into(),
+        Traffic::Dns => "the DNS of private networks".into(),
         Traffic::Vxlan => {
             let private = state.networks.values().filter(|network| network.is_private());
             let names = Vec::from_iter(private.map(|network| network.name.as_str()));
@@ -258,7 +270,7 @@ fn purpose(state: &model::State, traffic: Traffic) -> String {
 }
 
 fn outside_targets(found: &mut Findings<'_>) {
-    let state = found.state;
+    let (state, survey) = (found.state, found.survey);
     for (_, name, failing) in found.probed(Code::TargetUnreachable, |probes| probes.unreachable_targets.as_ref()) {
         // The probes are rare, and a target may have been removed since.
         let texts = Vec::from_iter(failing.iter().filter_map(|(target, why)| {
@@ -273,6 +285,15 @@ fn outside_targets(found: &mut Findings<'_>) {
                 OutsideTarget::Alert(name) => {
                     let target = state.alerts.targets.values().find(|target| target.name == *name)?;
                     format!("alert target '{name}' ({})", target.destination)
+                }
+                // The master's own failure is the problem `directory_failing`.
+                OutsideTarget::Directory(name)
+                    if survey.directories.as_ref().is_some_and(|it| it.contains_key(name)) =>
+                {
+                    return None;
+                }
+                OutsideTarget::Directory(name) => {
+                    state.accounts.directories.get(name).map(|_| format!("directory '{name}'"))?
                 }
             };
             Some(format!("{name} cannot use the {target}: {}.", why.trim_end_matches('.')))

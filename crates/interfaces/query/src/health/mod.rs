@@ -48,12 +48,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::health::{Problem, ProblemId, Severity};
+use model::health::{ObjectKind, Problem, ProblemId, Severity};
 use model::{Instance, NodeId, State, Timestamp};
 use protocol::agent::Problem as Finding;
 use protocol::format::{date_time_utc, natural_cmp};
 use protocol::health::{
-    Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Probes, Verdict,
+    Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Note, Probes, Verdict,
 };
 
 pub use self::clock::ClockWatch;
@@ -239,6 +239,14 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
         summary += &format!(" Crashed guests are not restarted until {}.", date_time_utc(until));
     }
     let causes = causes::of(state, &problems);
+    let mut notes = survey.inspection.as_ref().map(|inspection| inspection.notes.clone()).unwrap_or_default();
+    let unchecked = found.for_verify.iter().filter(|finding| finding.code == Finding::UNCHECKED_CODE);
+    notes.extend(unchecked.map(|Finding { code, name, text, .. }| Note {
+        code: code.clone(),
+        kind: ObjectKind::Cluster,
+        name: name.clone(),
+        text: one_line(text),
+    }));
     HealthReport {
         verdict,
         summary,
@@ -253,7 +261,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
         room_mib: survey.observed.as_ref().and_then(|observed| room_mib(state, &observed.hosts)),
         problems,
         causes,
-        notes: survey.inspection.as_ref().map(|inspection| inspection.notes.clone()).unwrap_or_default(),
+        notes,
         inspected_at: survey.inspection.as_ref().map(|inspection| inspection.at),
         findings: found.for_verify,
     }

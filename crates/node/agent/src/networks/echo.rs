@@ -1,14 +1,15 @@
 //! The [echo](network::echo) by which servers probe the path of their private networks. All of those use one port, so
-//! the one with the lowest number stands for them.
+//! the one with the lowest number stands for them. The probe of their DNS takes the same path.
 
 use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use model::{NodeId, State};
-use network::echo;
+pub use network::dns::PORT as DNS_PORT;
 pub use network::overlay::PORT as VXLAN_PORT;
 use network::overlay::Segment;
+use network::{dns_probe, echo, gateway_mac};
 
 use super::{Applied, RETRY_DELAY};
 
@@ -21,6 +22,26 @@ pub async fn probe_vxlan(state: &State, own: NodeId, peer: Ipv4Addr, within: Dur
     // A missing interface is the problem `network_failing` of this node, and says nothing about the peer.
     let lacks_interface = |error: &io::Error| error.raw_os_error() == Some(nix::libc::ENODEV);
     (!outcome.as_ref().is_err_and(lacks_interface)).then_some(outcome)
+}
+
+/// Sends this node a datagram as a guest would to the name server at `gateway`. Returns `None` if the network has no
+/// guest, or the datagram did not get as far as the firewall.
+pub async fn probe_dns(state: &State, own: NodeId, gateway: Ipv4Addr, within: Duration) -> Option<io::Result<()>> {
+    let (id, network) = state.private_network_of(gateway)?;
+    let path = dns_probe::Path {
+        segment: Segment(network.settings.private?.id),
+        endpoint: state.underlay().address(state.nodes.get(&own)?),
+        guest: state
+            .instances
+            .values()
+            .flat_map(|instance| &instance.nics)
+            .filter(|nic| nic.network == Some(id))
+            .find_map(model::Nic::ipv4)?,
+        gateway,
+        gateway_mac: gateway_mac::of_network(id.0.as_bytes()),
+    };
+    let passes = dns_probe::passes(path, within).await.ok()?;
+    Some(if passes { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) })
 }
 
 pub(super) async fn reply(mut plans: Applied) {

@@ -46,6 +46,8 @@ pub enum Defect {
 impl Problem {
     /// The code of what `cardume doctor` would warn of. Such findings concern optional features, so they are notices.
     pub const HOST_CODE: &str = "ENODEHOST";
+    /// The code of a path that no probe can judge. Such findings are notices too.
+    pub const UNCHECKED_CODE: &str = "ECLUSTERUNCHECKED";
 
     pub fn error(code: &str, kind: &str, name: &str, text: String) -> Self {
         Self { code: code.into(), kind: kind.into(), name: name.into(), text, warning: false, defect: None }

@@ -3,23 +3,21 @@
 use model::health::ObjectKind;
 use serde::{Deserialize, Serialize};
 
+use self::InVerify::{Rechecked, Under, Warning};
+
 /// How `cardume cluster verify` reports a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InVerify {
-    /// Under the code and with the severity that scripts rely on. The verification has no check for it.
-    Translated,
-    /// Likewise, but by the [findings](super::HealthReport::findings) that its check adds. Their severity or their number
-    /// depends on facts that the problem does not carry.
-    Detailed,
-    /// By an expensive check that looks at the part itself, where `status` has a sample that is some seconds old. That
-    /// check's findings reach `status` through the master's inspections.
-    OwnCode,
     /// As a warning with the problem's code, which leaves the exit code unchanged.
     Warning,
+    /// Under one of these codes, on which scripts rely. If the verification has no such finding, as a [`Warning`].
+    Under(&'static [&'static str]),
+    /// The problem is the result of the verification's own checks, which it runs again.
+    Rechecked,
 }
 
 macro_rules! codes {
-    ($($(#[$doc:meta])* $variant:ident = $text:literal, $kind:ident, $verify:ident, [$($cause:ident),*];)+) => {
+    ($($(#[$doc:meta])* $variant:ident = $text:literal, $kind:ident, $verify:expr, [$($cause:ident),*];)+) => {
         named! {
             /// The kind of a problem (`docs/reference/problems.md`). Causes come before their effects.
             Code { $($(#[$doc])* $variant = $text,)+ }
@@ -38,7 +36,7 @@ macro_rules! codes {
 
             /// How `verify` reports it.
             pub fn in_verify(self) -> InVerify {
-                match self { $(Self::$variant => InVerify::$verify,)+ }
+                match self { $(Self::$variant => $verify,)+ }
             }
 
             /// The problems from which it may follow, the most likely first.
@@ -51,19 +49,19 @@ macro_rules! codes {
 
 codes! {
     /// There is no master that a majority follows.
-    NoQuorum = "no_quorum", Cluster, OwnCode, [];
+    NoQuorum = "no_quorum", Cluster, Warning, [];
     /// A node's Raft store went back in time.
     NodeRewound = "node_rewound", Node, Warning, [];
     /// A replica went back in time.
     ReplicaRewound = "replica_rewound", Instance, Warning, [];
     /// A node's copy of the cluster state differs from the others', or is too new for it.
-    StateDiverged = "state_diverged", Node, OwnCode, [];
+    StateDiverged = "state_diverged", Node, Under(&["ENODESTATE"]), [];
     /// A server is dead or unreachable.
-    NodeDown = "node_down", Node, Translated, [];
+    NodeDown = "node_down", Node, Under(&["ENODERPC"]), [];
     /// A witness is dead or unreachable.
-    WitnessAway = "witness_away", Node, Translated, [];
+    WitnessAway = "witness_away", Node, Under(&["ECLUSTERWITNESS"]), [];
     /// An operator has taken a node out of service.
-    NodeMaintenance = "node_maintenance", Node, Translated, [];
+    NodeMaintenance = "node_maintenance", Node, Under(&["ENODEPLANNED"]), [];
     /// A network between nodes is cut, or drops large packets.
     LinkFailing = "link_failing", Cluster, Warning, [];
     /// SMART reports a fault of a physical drive.
@@ -121,15 +119,16 @@ codes! {
     /// A node cannot measure something, so its state is unknown.
     ProbeFailing = "probe_failing", Node, Warning, [];
     /// The file or volume of a disk is gone or too short.
-    DiskMissing = "disk_missing", Instance, OwnCode, [PoolUnavailable];
+    DiskMissing = "disk_missing", Instance, Under(&["EINSTANCEMISSINGDISK"]), [PoolUnavailable];
     /// A node has a guest that the cluster has not given to it.
-    GuestUnexpected = "guest_unexpected", Node, OwnCode, [];
+    GuestUnexpected = "guest_unexpected", Node, Under(&["ENODEORPHANINSTANCE", "EINSTANCEWRONGNODE"]), [];
     /// A guest has panicked, and handles that itself.
     CrashDump = "crash_dump", Instance, Warning, [];
     /// A guest's VM runs, but its console shows that it has panicked or failed to boot.
     GuestHalted = "guest_halted", Instance, Warning, [];
     /// A guest that should run does not.
-    GuestDown = "guest_down", Instance, Translated, [NodeRewound, NodeDown, NodeMaintenance, DiskMissing, StartFailing];
+    GuestDown = "guest_down", Instance, Under(&["EINSTANCEDOWN", "EINSTANCEBADNODE"]),
+        [NodeRewound, NodeDown, NodeMaintenance, DiskMissing, StartFailing];
     /// A guest is paused, or has gone to sleep.
     GuestPaused = "guest_paused", Instance, Warning, [NoQuorum];
     /// A guest's disk requests are not answered.
@@ -147,15 +146,16 @@ codes! {
     /// Backends of a virtual service fail their health check.
     BackendDown = "backend_down", Cluster, Warning, [];
     /// A mirrored instance has only one usable copy.
-    SingleCopy = "single_copy", Instance, Detailed, [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, PoolUnavailable, SlowStorage];
+    SingleCopy = "single_copy", Instance, Under(&["EINSTANCEFAULTYDISK", "EINSTANCEBADNODE"]),
+        [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, PoolUnavailable, SlowStorage];
     /// A replica is in sync and its node is up, but its primary has no connection to it.
-    ReplicaDisconnected = "replica_disconnected", Instance, Translated, [LinkFailing, PortBlocked];
+    ReplicaDisconnected = "replica_disconnected", Instance, Under(&["EINSTANCEFAULTYDISK"]), [LinkFailing, PortBlocked];
     /// The replicas of a disk hold different data.
-    ReplicasDiffer = "replicas_differ", Instance, Translated, [];
+    ReplicasDiffer = "replicas_differ", Instance, Under(&["EINSTANCEFAULTYDISK"]), [];
     /// No replica of a disk that is in sync is free of known damage.
-    DiskDamaged = "disk_damaged", Instance, Translated, [];
+    DiskDamaged = "disk_damaged", Instance, Under(&["EINSTANCEFAULTYDISK"]), [];
     /// A replica is being resynchronised, or waits for that.
-    Resync = "resync", Instance, Detailed, [];
+    Resync = "resync", Instance, Under(&["EINSTANCEFAULTYDISK"]), [];
     /// A guest that was started at once needs data that its backup does not give.
     RestoreStalled = "restore_stalled", Instance, Warning, [];
     /// A guest that was started at once still depends on its backup.
@@ -169,13 +169,14 @@ codes! {
     /// A replica that is in sync lacks a snapshot.
     SnapshotCopyMissing = "snapshot_copy_missing", Instance, Warning, [];
     /// The failure of a server would need an operator.
-    NoAutomaticFailover = "no_automatic_failover", Cluster, OwnCode, [NoQuorum, NodeRewound, NodeDown, NodeMaintenance, WitnessAway];
+    NoAutomaticFailover = "no_automatic_failover", Cluster, Under(&["ECLUSTERHA", "ECLUSTERQUORUM", "ENODEEXEMPT"]),
+        [NoQuorum, NodeRewound, NodeDown, NodeMaintenance, WitnessAway];
     /// An instance would not fit or start on another node.
-    NoTakeoverTarget = "no_takeover_target", Instance, OwnCode, [];
+    NoTakeoverTarget = "no_takeover_target", Instance, Warning, [];
     /// A node lacks the memory for the instances that it would get if another one failed.
-    MemoryShort = "memory_short", Node, Detailed, [];
+    MemoryShort = "memory_short", Node, Under(&["ENODEN1"]), [];
     /// A running guest with `ft=on` would boot after a takeover.
-    FtUnprotected = "ft_unprotected", Instance, Translated, [SingleCopy, NoAutomaticFailover];
+    FtUnprotected = "ft_unprotected", Instance, Under(&["EINSTANCENOCHECKPOINT"]), [SingleCopy, NoAutomaticFailover];
     /// Running instances break a placement rule.
     RuleBroken = "rule_broken", Cluster, Warning, [];
     /// A project ends within a week, and has instances that run.
@@ -185,25 +186,25 @@ codes! {
     /// Data is stored where it is not safe.
     StorageUnsafe = "storage_unsafe", Node, Warning, [];
     /// A node's Raft log is on a slow disk.
-    SlowFsync = "slow_fsync", Node, OwnCode, [];
+    SlowFsync = "slow_fsync", Node, Warning, [];
     /// A node's clock differs from the master's.
-    ClockSkew = "clock_skew", Node, Warning, [];
+    ClockSkew = "clock_skew", Node, Under(&["ENODETIME"]), [];
     /// The master's clock has recently been stepped.
     ClockJumped = "clock_jumped", Cluster, Warning, [];
     /// Something is recorded as having happened in the future.
     TimeInFuture = "time_in_future", Cluster, Warning, [];
     /// A certificate expires soon, or has expired.
-    CertificateExpiring = "certificate_expiring", Node, Translated, [];
+    CertificateExpiring = "certificate_expiring", Node, Under(&["ECLUSTERCERT"]), [];
     /// The last order of a certificate by ACME has failed, or its renewal is overdue.
     RenewalFailing = "renewal_failing", Cluster, Warning, [];
     /// Nodes support a higher feature level than the cluster has.
-    UpgradeUnfinished = "upgrade_unfinished", Cluster, OwnCode, [];
+    UpgradeUnfinished = "upgrade_unfinished", Cluster, Under(&["ECLUSTERUPGRADE"]), [];
     /// The periodic inspection has found an error in the cluster's configuration that no other problem explains.
-    ClusterDefect = "cluster_defect", Cluster, OwnCode, [];
+    ClusterDefect = "cluster_defect", Cluster, Rechecked, [];
     /// Likewise on a node.
-    NodeDefect = "node_defect", Node, OwnCode, [];
+    NodeDefect = "node_defect", Node, Rechecked, [];
     /// Likewise in an instance.
-    InstanceDefect = "instance_defect", Instance, OwnCode, [];
+    InstanceDefect = "instance_defect", Instance, Rechecked, [];
     /// The last drill failed.
     DrillFailed = "drill_failed", Cluster, Warning, [];
     /// A scheduled drill has not run.

@@ -176,7 +176,7 @@ pub struct FailingLink {
     pub only_large_packets: bool,
 }
 
-/// A port of another node that this one needs.
+/// A port that a node must have open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodePort {
     pub node: NodeId,
@@ -193,10 +193,16 @@ pub enum Traffic {
     /// The built-in mirror, and checkpoints.
     Replication,
     KernelDrbd,
-    /// Private networks. All others use TCP.
+    /// Private networks.
     Vxlan,
     /// The remote API, and joining.
     Api,
+    /// The challenges of ACME by HTTP.
+    Acme,
+    /// The consoles of guests. A firewall may rightly admit only administrators.
+    Vnc,
+    /// The queries of guests in a private network. The gateway node probes its own port.
+    Dns,
 }
 
 /// A port that has failed several probes in a row.
@@ -217,6 +223,8 @@ pub enum OutsideTarget {
     Backup(String),
     /// The alert target of this name.
     Alert(String),
+    /// The directory of this name.
+    Directory(String),
 }
 
 /// What a node has found by ARP. It lists only exceptions, because it is sent with every health report.

@@ -90,7 +90,17 @@ fn a_firewall_that_blocks_a_port_is_named() {
     // The path passes small datagrams only.
     accept_only("node02", "udp dport 4789 ip length > 1000 drop; th dport { 4789, 5080-5082 }");
     wait_for_text(cluster, "port_blocked", vxlan);
-    accept_only("node02", "th dport { 53, 4789, 5080-5082 }");
+
+    // Only traffic shows that, because the table names the port.
+    for node in ["node01", "node02"] {
+        accept_only(node, "udp dport 53 drop; th dport { 53, 4789, 5080-5082 }");
+    }
+    eventually("a verification probes DNS", || {
+        cluster.run("node01", "cardume cluster verify").stdout.contains("A guest cannot reach UDP port 53 of node0")
+    });
+    for node in ["node01", "node02"] {
+        accept_only(node, "th dport { 53, 4789, 5080-5082 }");
+    }
     wait_for_health(cluster, "node01");
 }
 

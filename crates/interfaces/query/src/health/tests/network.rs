@@ -39,6 +39,29 @@ fn a_blocked_port_is_named_while_its_node_is_up() {
 }
 
 #[test]
+fn a_blocked_console_is_only_a_note_and_dropped_dns_is_one_problem() {
+    let mut cluster = Fixture::new();
+    let blocked = |node, traffic, address: &str| {
+        let port = NodePort { node: NodeId(node), traffic, address: address.parse().unwrap() };
+        Some(vec![BlockedPort { port, why: "timed out".into() }])
+    };
+    cluster.facts(1).probes.blocked_ports = blocked(2, Traffic::Vnc, "10.0.0.6:5900");
+    let report = cluster.report();
+    assert_eq!(report.verdict, Verdict::Ok);
+    assert!(report.notes[0].text.starts_with("node01 cannot reach TCP port 5900 of node02 at 10.0.0.6, for VNC"));
+    assert_eq!(report.findings[0].text, report.notes[0].text);
+
+    cluster.facts(1).probes.blocked_ports = blocked(1, Traffic::Dns, "10.9.0.1:53");
+    assert_eq!(
+        cluster.texts_of(Code::PortBlocked),
+        ["A guest cannot reach UDP port 53 of node01 at 10.9.0.1, for the DNS of private networks: timed out."]
+    );
+    let probes = &mut cluster.facts(1).probes;
+    (probes.firewall, probes.dropped_dns) = (Some(BTreeMap::new()), [("cdbr0001".into(), "ip site".into())].into());
+    assert_eq!(cluster.codes(), "firewall_dropping");
+}
+
+#[test]
 fn an_outside_target_is_named_while_it_exists() {
     let mut cluster = Fixture::new();
     cluster.node(1).fence = Some(model::Fence { agent: "fence_ipmilan".into(), options: [].into() });

@@ -3,9 +3,10 @@
 use ha_rules::failover_warning;
 use model::{Provision, params};
 use protocol::Failure;
+use protocol::agent::Problem;
 
-use super::cross_node;
 use super::report::Report;
+use super::{cross_node, unchecked};
 use crate::context::Halt;
 
 pub(super) async fn check(report: &mut Report<'_>) -> Result<(), Halt> {
@@ -50,6 +51,9 @@ pub(super) async fn check(report: &mut Report<'_>) -> Result<(), Halt> {
         let text = "root on a witness may change the cluster, and so is root on all servers; unless a script there needs \
                     that, run 'cardume cluster modify --witness-commands=no'";
         report.warning("ECLUSTERCFG", "cluster", &cluster.name, text.into()).await?;
+    }
+    for text in unchecked::paths(&state) {
+        report.warning(Problem::UNCHECKED_CODE, "cluster", &cluster.name, text).await?;
     }
     cross_node::votes(report, &state, &cluster.name).await?;
     cross_node::lease(report, &state, &cluster.name).await?;

@@ -63,9 +63,14 @@ pub(super) async fn check(report: &mut Report<'_>, group: GroupId) -> Result<Vec
         report.stage("Verifying N+1 Memory redundancy").await?;
         for id in &members {
             report.show(Section::SpareMemory(*id)).await?;
+            report.show_uncovered(Section::SpareMemory(*id)).await?;
         }
     }
     report.stage("Other Notes").await?;
+    for id in &members {
+        report.show_uncovered(Section::Nodes(*id)).await?;
+        report.show_uncovered(Section::Instances(*id)).await?;
+    }
     notes(report, &state, &members).await?;
     Ok(online)
 }
@@ -156,8 +161,12 @@ async fn verify_node(
     let peers = peers.iter().filter(|other| **other != id).filter_map(|other| state.nodes.get(other));
     request.peers = peers.map(|node| (node.name.clone(), node.primary_ip)).collect();
     let mut problems = report.ask(id, calls::Verify(Box::new(request)), VERIFY_RPC_TIMEOUT).await?;
-    for problem in problems.iter_mut().filter(|problem| problem.kind == "node") {
-        problem.name.clone_from(&node.name);
+    for problem in &mut problems {
+        if problem.kind == "node" {
+            problem.name.clone_from(&node.name);
+        } else {
+            problem.text = format!("on node {}, {}", node.name, problem.text);
+        }
     }
     Ok(problems)
 }

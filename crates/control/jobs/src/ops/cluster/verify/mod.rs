@@ -8,6 +8,7 @@ mod fit;
 mod group;
 mod instances;
 mod report;
+mod unchecked;
 mod view;
 
 use std::collections::BTreeSet;
@@ -70,6 +71,7 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<bool, Halt> {
     report.survey().await;
     report.show(Section::Cluster).await?;
     config::check(&mut report).await?;
+    report.show_uncovered(Section::Cluster).await?;
     Ok(report.finish())
 }
 

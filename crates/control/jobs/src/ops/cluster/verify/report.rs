@@ -8,7 +8,7 @@ use model::{LogSeverity, NodeId};
 use protocol::agent::{NodeRpc, Problem};
 use protocol::op::Verify;
 
-use super::view::{self, Section};
+use super::view::{self, Fallback, Section};
 use crate::context::{Context, Halt};
 use crate::{CallError, World, decode_reply};
 
@@ -23,6 +23,7 @@ pub(super) struct Report<'a> {
     pub findings: Vec<Problem>,
     /// The findings that stand for the problems of `cardume status`, and are not shown yet.
     known: Vec<(Section, Problem)>,
+    fallbacks: Vec<Fallback>,
 }
 
 impl<'a> Report<'a> {
@@ -31,7 +32,14 @@ impl<'a> Report<'a> {
     }
 
     pub fn without_job(world: &'a dyn World) -> Self {
-        Self { world, job: None, options: Verify::default(), findings: Vec::new(), known: Vec::new() }
+        Self {
+            world,
+            job: None,
+            options: Verify::default(),
+            findings: Vec::new(),
+            known: Vec::new(),
+            fallbacks: Vec::new(),
+        }
     }
 
     /// Runs the quick checks. An inspection does not, since its findings are added to theirs.
@@ -39,6 +47,7 @@ impl<'a> Report<'a> {
         let ((problems, detailed), state) = (self.world.survey().await, self.world.state());
         self.known = problems.iter().flat_map(|problem| view::findings(&state, problem)).collect();
         self.known.extend(detailed.into_iter().map(|finding| (Section::of(&state, &finding), finding)));
+        self.fallbacks = problems.iter().filter_map(|problem| Fallback::of(&state, problem)).collect();
     }
 
     /// Shows what the quick checks have found in a section.
@@ -46,6 +55,17 @@ impl<'a> Report<'a> {
         let due = Vec::from_iter(self.known.extract_if(.., |(own, _)| *own == section));
         for (_, finding) in due {
             self.problem(&finding).await?;
+        }
+        Ok(())
+    }
+
+    /// Shows the problems of a section for which the checks, which have all run, have no finding.
+    pub async fn show_uncovered(&mut self, section: Section) -> Result<(), Halt> {
+        let due = Vec::from_iter(self.fallbacks.extract_if(.., |fallback| fallback.section == section));
+        for fallback in due {
+            if !self.findings.iter().any(|shown| fallback.is_covered_by(shown)) {
+                self.problem(&fallback.finding).await?;
+            }
         }
         Ok(())
     }
@@ -81,7 +101,7 @@ impl<'a> Report<'a> {
         self.findings.push(Problem { warning, ..problem.clone() });
         let Some(ctx) = self.job else { return Ok(()) };
         let Problem { code, kind, name, text, .. } = problem;
-        if code == Problem::HOST_CODE {
+        if code == Problem::HOST_CODE || code == Problem::UNCHECKED_CODE {
             return self.notice(format!("{kind} {name}: {text}")).await;
         }
         let (severity, level) = if warning { (LogSeverity::Warning, "WARNING") } else { (LogSeverity::Error, "ERROR") };

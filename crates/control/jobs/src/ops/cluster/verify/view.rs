@@ -32,13 +32,46 @@ impl Section {
     }
 }
 
+/// A problem under its own code, for the case that the verification has no finding that stands for it.
+pub(super) struct Fallback {
+    /// The section at whose end that is known.
+    pub section: Section,
+    pub finding: Finding,
+    codes: &'static [&'static str],
+}
+
+impl Fallback {
+    pub(super) fn of(state: &State, problem: &Problem) -> Option<Self> {
+        let code = Code::parse(&problem.code)?;
+        let InVerify::Under(codes) = code.in_verify() else { return None };
+        let finding = under_own_code(problem);
+        let section = match (code, Section::of(state, &finding)) {
+            (Code::WitnessAway | Code::StateDiverged, _) => Section::Cluster,
+            (Code::MemoryShort, Section::Nodes(node)) => Section::SpareMemory(node),
+            (_, section) => section,
+        };
+        Some(Self { section, finding, codes })
+    }
+
+    /// A finding may name the instance where the problem names its node, or a node where it names the cluster.
+    pub(super) fn is_covered_by(&self, shown: &Finding) -> bool {
+        self.codes.contains(&shown.code.as_str())
+            && (shown.name == self.finding.name || shown.kind != self.finding.kind)
+    }
+}
+
+fn under_own_code(problem: &Problem) -> Finding {
+    let text = format!("{} {}", problem.text, problem.advice);
+    Finding::warning(&problem.code, problem.kind.as_str(), &problem.name, text)
+}
+
 /// Returns the findings that stand for a problem.
 pub(super) fn findings(state: &State, problem: &Problem) -> Vec<(Section, Finding)> {
     let (code, name) = (Code::parse(&problem.code), &problem.name);
     let text = format!("{} {}", problem.text, problem.advice);
     let mut all = Vec::new();
     if code.is_none_or(|code| code.in_verify() == InVerify::Warning) {
-        all.push((Section::Cluster, Finding::warning(&problem.code, problem.kind.as_str(), name, text.clone())));
+        all.push((Section::Cluster, under_own_code(problem)));
     }
     match code {
         Some(Code::WitnessAway) => {
@@ -114,31 +147,4 @@ fn of_absent_node(state: &State, id: NodeId, node: &Node) -> Vec<(Section, Findi
         all.push((Section::Instances(instance.primary), finding));
     }
     all
-}
-
-#[cfg(test)]
-mod tests {
-    use model::Timestamp;
-
-    use super::*;
-
-    /// A problem that has neither a translation nor a check of its own would be known only to `status`.
-    #[test]
-    fn every_problem_without_a_check_of_its_own_is_shown() {
-        let mut state = model::testing::mirrored("cc", 2);
-        let instance = state.instances.values().next().unwrap();
-        let (name, secondary) = (instance.name.clone(), instance.secondaries[0]);
-        state.nodes.get_mut(&secondary).unwrap().dead = true;
-        for &code in Code::ALL {
-            let name = match code.kind() {
-                model::health::ObjectKind::Node => state.node_name(secondary),
-                _ => name.clone(),
-            };
-            let (severity, since, text, advice) = (Severity::Warning, Timestamp(0), String::new(), String::new());
-            let problem =
-                Problem { code: code.as_str().into(), severity, kind: code.kind(), name, since, text, advice };
-            let is_shown_otherwise = matches!(code.in_verify(), InVerify::OwnCode | InVerify::Detailed);
-            assert_eq!(findings(&state, &problem).is_empty(), is_shown_otherwise, "{code:?}");
-        }
-    }
 }
