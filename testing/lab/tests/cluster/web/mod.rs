@@ -91,7 +91,7 @@ fn an_instance_is_created_by_the_form_and_its_takeover_arrives_in_the_page() -> 
     browser.fill(&[("memory", "0.125")])?;
     browser.wait_for(
         ".command",
-        "-B vcpus=1,memory=128m --disk 0:size=64m -t drbd -o noop -H fake -n node01:node02 vm1",
+        "-B vcpus=1,memory=128m --disk 0:size=64m -t drbd --net 0:ip=automatic -o noop -H fake -n node01:node02 vm1",
     )?;
     browser.follow(SUBMIT)?;
     finish(browser, "instances/vm1")?;
