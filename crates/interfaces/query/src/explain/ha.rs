@@ -6,6 +6,7 @@ use std::time::Duration;
 use ha_rules::STRICT_VOTERS;
 use ha_rules::bound::Bound;
 use ha_rules::takeover::Choice;
+use model::health::Severity;
 use model::{AdminState, HistoryEvent, Instance, NodeId, Record, State};
 use protocol::Failure;
 use protocol::format::natural_cmp;
@@ -109,18 +110,25 @@ fn plan_of(state: &State, observed: &Observations, id: NodeId) -> NodePlan {
 
 /// A failed replica leaves the in-sync set only when its primary has been told (O8); until then a takeover may choose it.
 fn replica_warning(state: &State, instance: &Instance) -> &'static str {
-    match crate::health::recorded(state, Code::SingleCopy, &instance.name) {
-        Some(_) => "; it may not start there, as one of its replicas can't be used (single_copy)",
-        None => "",
+    let has = |code| crate::health::recorded(state, code, &instance.name).is_some();
+    if has(Code::SingleCopy) {
+        "; it may not start there, as one of its replicas can't be used (single_copy)"
+    } else if has(Code::DiskMissing) {
+        "; it may not start there, as a node can't open one of its disks (disk_missing)"
+    } else {
+        ""
     }
 }
 
 /// Names the problems for which an instance might be unreachable on a node.
 fn network_warnings(state: &State, instance: &Instance, to: NodeId) -> String {
-    let codes = [Code::NetworkFailing, Code::BridgeFailing, Code::FirewallDropping]
+    let codes = [Code::NetworkFailing, Code::BridgeFailing, Code::FirewallDropping, Code::PortBlocked]
         .into_iter()
         .filter(|_| !instance.nics.is_empty());
     let open = codes.filter_map(|code| crate::health::recorded(state, code, &state.node_name(to)));
+    // A blocked port is critical only if it cuts guests off.
+    let open =
+        open.filter(|problem| problem.code != Code::PortBlocked.as_str() || problem.severity == Severity::Critical);
     open.map(|problem| format!("; it may have no network there ({})", problem.code)).collect()
 }
 

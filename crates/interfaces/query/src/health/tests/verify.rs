@@ -107,6 +107,16 @@ fn the_plan_warns_of_a_failed_replica_that_still_counts_as_in_sync() {
 }
 
 #[test]
+fn the_plan_warns_of_a_replica_whose_file_is_gone() {
+    let mut it = Fixture::new();
+    it.facts(2).probes.missing_disks = Some([(DISK, "it is gone".into())].into());
+    it.record();
+    let plans = crate::explain::plans(&it.state, it.survey.observed.as_ref().unwrap(), &["node01".into()]).unwrap();
+    let reason = &plans[0].instances[0].reason;
+    assert!(reason.ends_with("(disk_missing)"), "{reason}");
+}
+
+#[test]
 fn an_outdated_replica_beside_a_failed_one_is_not_called_failed() {
     let mut it = Fixture::new();
     it.outdate().facts(1).storage.failed.insert(DISK, "EIO".into());
