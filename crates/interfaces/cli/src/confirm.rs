@@ -103,7 +103,7 @@ pub(crate) async fn loss(
     confirm(session, loses_nothing, &format!("{}\nContinue?", lines.join("\n")), "--force")
 }
 
-/// Asks a person before `ops` end automatic failover, leave a guest on one copy, or use up the memory for takeovers.
+/// Asks a person about the cluster's warnings, such as that `ops` end automatic failover or make a guest without a login.
 /// Scripts are not asked, and find the same text in the job log.
 pub(crate) async fn protection(session: &mut Session, ops: &[Opcode], job: &JobOptions) -> Result<(), Error> {
     if session.is_confirmed || job.dry_run || !is_attended(session) {

@@ -96,7 +96,7 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
 /// Parses the NICs of a new instance. Without any `--net` it gets one NIC with the cluster's defaults.
 pub(crate) fn nics(given: &[Named]) -> Result<Vec<NicRequest>, Failure> {
     if given.is_empty() {
-        return Ok(vec![NicRequest::default()]);
+        return Ok(NicRequest::implied());
     }
     let none_to_absent = |value: Option<String>| value.filter(|text| text != "none");
     by_index("network interface", given)?

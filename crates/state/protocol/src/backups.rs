@@ -14,6 +14,11 @@ use serde::{Deserialize, Serialize};
 pub use self::requests::*;
 use crate::{ErrorCode, Failure};
 
+/// The region of a new S3 target if the user names none. Most servers other than Amazon's accept it.
+pub const DEFAULT_S3_REGION: &str = "us-east-1";
+/// The directory of a new target on a removable disk, a share or an SFTP server if the user names none.
+pub const DEFAULT_DIRECTORY: &str = "cardume";
+
 /// Minimum length of an abbreviated ID.
 const MIN_ID_LENGTH: usize = 8;
 

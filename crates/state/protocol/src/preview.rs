@@ -15,7 +15,7 @@ pub struct Preview {
     pub lines: Vec<String>,
     /// The IDs of the instances, disks, snapshots and backups that the lines are about.
     pub objects: BTreeSet<String>,
-    /// The protection against the loss of a server that the job would end, in sentences.
+    /// What the user may not intend, such as the end of some protection against the loss of a server, in sentences.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

@@ -19,7 +19,7 @@ use super::common::mirrors::nodes_of;
 use super::disk::disk_list;
 pub use super::export::named_exports;
 use super::image::os_image;
-use super::instance::current_run;
+use super::instance::{current_run, doubts};
 pub use super::node::orphans;
 use super::snapshot::find_snapshot;
 
@@ -60,6 +60,10 @@ pub fn of(
             let fate = "will be removed after the export, which has its disks but no snapshots";
             of_loss(state, find(state, &op.instance_name)?, fate, |_, _| true)
         }
+        Opcode::InstanceCreate(op) => Preview {
+            warnings: Vec::from_iter(doubts::of_creation(op).into_iter().map(|doubt| doubt + ".")),
+            ..Preview::default()
+        },
         Opcode::ClusterUpgrade(op) => super::cluster::upgrade::preview(state, hosts, op)?,
         Opcode::NodeMaintenance(op) if op.on => super::node::maintenance::preview(state, hosts, &op.node_name)?,
         Opcode::StandbyAdd(op) => standby::add::preview(state, op),

@@ -84,7 +84,7 @@ pub(crate) struct AddArgs {
     /// How long to wait for the address of a guest made from an image; 0 does not wait
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     wait: u32,
-    /// Don't ask if this reduces protection
+    /// Don't ask about the cluster's warnings
     // No long name, because Ganeti's scripts may write --force for --force-variant.
     #[arg(short)]
     force: bool,
@@ -115,7 +115,7 @@ impl AddArgs {
             ops.extend(add);
         }
         let has_image = op.disks.iter().any(|disk| disk.image.is_some());
-        let cloud_init = op.cloud_init.take().or_else(|| has_image.then(CloudInitRequest::default));
+        let cloud_init = op.cloud_init.take().or_else(|| CloudInitRequest::implied_by(&op.disks));
         op.cloud_init = cloud_init.filter(|request| *request != CloudInitRequest::disabled());
         cloud_init::warn_of_unknown_format(session, op.cloud_init.as_ref());
         ops.push(Opcode::InstanceCreate(Box::new(op.clone())));

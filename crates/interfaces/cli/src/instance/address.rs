@@ -119,12 +119,7 @@ fn login(cloud_init: Option<&CloudInitRequest>, address: IpAddr) -> String {
     let Some(request) = cloud_init else { return String::new() };
     let has_keys = request.ssh_keys.as_ref().is_some_and(|keys| !keys.is_empty());
     match request.users.iter().flatten().next() {
-        _ if !has_keys && request.user_data.is_some() => String::new(),
-        _ if !has_keys => {
-            "\nIt has no SSH key, and cloud images have no password. Add a key with 'cardume instance modify --ssh-key \
-             FILE', then reboot it."
-                .into()
-        }
+        _ if !has_keys => String::new(),
         Some(user) => format!("\nOnce it has booted, log in with: ssh {user}@{address}"),
         None => format!(
             "\nOnce it has booted, log in with: ssh USER@{address}\nUSER is the image's default user, such as debian or \

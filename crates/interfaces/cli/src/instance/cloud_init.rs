@@ -30,6 +30,9 @@ pub(super) struct CloudInitArgs {
     /// File with user data for cloud-init, in any of its formats; stored encrypted and never displayed
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
+    /// File with a password for the guest's first user, at the console. It replaces the user data
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["user_data", "no_cloud_init"])]
+    password_file: Option<PathBuf>,
     /// Name server of a guest with a static address; may be repeated (default: the primary node's)
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     nameserver: Vec<String>,
@@ -69,6 +72,7 @@ impl CloudInitArgs {
             true => Ok(Vec::new()),
             false => read(path, USER_DATA_SIZE).map(decode_user_data),
         });
+        let user_data = user_data.or_else(|| self.password_file.as_deref().map(password_as_user_data));
         let request = CloudInitRequest {
             enabled: self.cloud_init.then_some(true),
             users: list(&self.user, |name| Ok(vec![name.clone()]))?,
@@ -81,6 +85,14 @@ impl CloudInitArgs {
             repeat_first_boot: self.repeat_first_boot,
         };
         Ok(Some(request).filter(|request| *request != CloudInitRequest::default()))
+    }
+}
+
+fn password_as_user_data(path: &Path) -> Result<Vec<u8>, Error> {
+    let bytes = read(path, USER_DATA_SIZE)?;
+    match base::text::decode(&bytes).trim_end_matches(['\r', '\n']) {
+        "" => Err(invalid_input(format!("'{}' has no password. Nothing was changed", path.display())).into()),
+        password => Ok(CloudInitRequest::user_data_for(password).into_bytes()),
     }
 }
 
@@ -257,6 +269,16 @@ mod tests {
             ..CloudInitRequest::default()
         };
         assert_eq!(args.request().unwrap(), Some(expected));
+    }
+
+    #[test]
+    fn a_password_becomes_user_data() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let args = CloudInitArgs { password_file: Some(file.path().into()), ..CloudInitArgs::default() };
+        assert!(args.request().unwrap_err().to_string().contains("has no password"));
+        std::fs::write(file.path(), "a: b\r\n").unwrap();
+        let expected = BASE64.encode(b"#cloud-config\npassword: \"a: b\"\nchpasswd: {expire: false}\n");
+        assert_eq!(args.request().unwrap().unwrap().user_data, Some(Secret(expected)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! An instance's cloud-init settings.
 
 use data_encoding::BASE64;
-use protocol::op::InstanceSetParams;
+use protocol::op::{CloudInitRequest, InstanceSetParams};
 use serde_json::json;
 
 use super::instances::MODIFY;
@@ -92,11 +92,11 @@ pub(super) fn add_user_data(values: &Values, draft: &mut Draft) -> Result<(), In
         ("", "") if discards => String::new(),
         ("", "") => return Ok(()),
         ("", typed) => typed.replace("\r\n", "\n") + "\n",
-        // A string of JSON is also one of YAML.
-        (password, "") => format!("#cloud-config\npassword: {}\nchpasswd: {{expire: false}}\n", json!(password)),
+        (password, "") => CloudInitRequest::user_data_for(password),
         _ => return Err(Invalid { field: "password", text: t("With user data, set the password there.").into() }),
     };
-    draft.put(DATA, json!(BASE64.encode(user_data.as_bytes())), if user_data.is_empty() { "none" } else { "FILE" });
+    let option = if values.get("password").is_empty() { DATA } else { DATA.spelt("--password-file") };
+    draft.put(option, json!(BASE64.encode(user_data.as_bytes())), if user_data.is_empty() { "none" } else { "FILE" });
     // Nobody can read the stored data, so its loss would go unnoticed.
     if values.get("has_user_data") == "true" && !discards {
         return Err(Invalid { field: "discard", text: t("Confirm that what is stored will be replaced.").into() });
@@ -114,7 +114,8 @@ mod tests {
         let draft = Draft::new(&ALL[0], &values);
         let user_data = BASE64.decode(draft.body["cloud_init"]["user_data"].as_str().unwrap().as_bytes()).unwrap();
         assert_eq!(String::from_utf8(user_data).unwrap().lines().nth(1), Some(r#"password: "a\"\nruncmd: x""#));
-        assert!(!draft.command(&ALL[0], &values).contains("runcmd"));
+        let command = draft.command(&ALL[0], &values);
+        assert!(command.contains("--password-file FILE") && !command.contains("runcmd"), "{command}");
         assert_eq!(draft.errors[0].field, "discard");
     }
 }

@@ -1,7 +1,7 @@
 //! Creating an instance.
 
 use model::{ErrorReason, hv_key};
-use protocol::op::{ImageSource, InstanceCreate, NicRequest, OpId};
+use protocol::op::{CloudInitRequest, ImageSource, InstanceCreate, NicRequest, OpId};
 use protocol::operation::Operation::Job;
 use serde_json::json;
 
@@ -9,8 +9,7 @@ use super::{cloud_init, devices};
 use crate::forms::definition::Kind::{Choice, Flag, Hidden, Number, Object, Size};
 use crate::forms::definition::{ACTION, Action, Current, Source, bound, field};
 use crate::forms::draft::{Draft, Invalid};
-use crate::forms::parameter::{Parameter, fixed, parameter};
-use crate::i18n::t;
+use crate::forms::parameter::{Parameter, fixed, parameter, without_nulls};
 use crate::values::Values;
 
 const IMAGE: Parameter = parameter!(InstanceCreate.disks[0].image).spelt("--image");
@@ -22,7 +21,7 @@ pub(super) const ALL: &[Action] = &[Action {
     label: "Create instance",
     effect: "Creates a virtual machine on servers that have the capacity for it.",
     operation: Job(OpId::InstanceCreate),
-    fixed: &[fixed!(InstanceCreate.nics[0] = NicRequest::default()), fixed!(InstanceCreate.name_check = false)],
+    fixed: &[fixed!(InstanceCreate.nics = NicRequest::implied()), fixed!(InstanceCreate.name_check = false)],
     arguments: "--no-name-check {options} {instance}",
     fields: &[
         bound!("instance", "Name", InstanceCreate.instance_name).new_name(),
@@ -68,7 +67,6 @@ pub(super) const ALL: &[Action] = &[Action {
             .advanced(),
         field("default_hypervisor", "", Hidden).current("default_hypervisor").optional(""),
         bound!("tags", "Tags", InstanceCreate.tags).option("--tags").optional("Separated by commas").advanced(),
-        field("keyless", "The image needs no SSH key", Flag).advanced(),
         field("uefi", "Boot with UEFI", Flag).advanced(),
         bound!("start", "Start it when it is ready", InstanceCreate.start).advanced(),
     ],
@@ -83,13 +81,7 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
         Some(values.get("hypervisor")).filter(|name| !name.is_empty()).unwrap_or(values.get("default_hypervisor"));
     let mut hvparams = Vec::new();
     match values.get("system").split_once(':') {
-        Some(("image", name)) => {
-            draft.put(IMAGE, json!(ImageSource::Library { name: name.into() }), name);
-            let cloud_init = parameter!(InstanceCreate.cloud_init).place(&mut draft.body);
-            if cloud_init.is_null() {
-                *cloud_init = json!({});
-            }
-        }
+        Some(("image", name)) => draft.put(IMAGE, json!(ImageSource::Library { name: name.into() }), name),
         Some(("cdrom", name)) => draft.put_text(CDROM, name),
         Some(("os", name)) => draft.put_text(OS, name),
         _ => {}
@@ -117,12 +109,12 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
         (primary, "") => draft.option("-n", primary.into()),
         (primary, secondary) => draft.option("-n", format!("{primary}:{secondary}")),
     }
-    cloud_init::add_user_data(values, draft)?;
-    let has_login =
-        ["keys", "password", "user_data", "keyless", "guest"].iter().any(|name| !values.get(name).trim().is_empty());
-    if values.get("system").starts_with("image:") && !has_login {
-        let text = t("Enter a key or a password. If the image has a login of its own, say so under More options.");
-        return Err(Invalid { field: "keys", text: text.into() });
+    let disks: Vec<_> = serde_json::from_value(draft.body["disks"].clone()).unwrap_or_default();
+    if let Some(implied) = CloudInitRequest::implied_by(&disks) {
+        let given = parameter!(InstanceCreate.cloud_init).place(&mut draft.body);
+        if given.is_null() {
+            *given = without_nulls(json!(implied));
+        }
     }
-    Ok(())
+    cloud_init::add_user_data(values, draft)
 }

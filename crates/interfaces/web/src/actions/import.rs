@@ -255,13 +255,8 @@ fn connect(values: &Values, nics: &mut [NicRequest], draft: &mut Draft) -> Resul
     let mut lines = Vec::from_iter(values.get("connections").lines().map(str::trim).filter(|line| !line.is_empty()));
     let common = format!("network={}", values.get("network"));
     if lines.is_empty() {
-        if nics.iter().any(NicRequest::is_undecided) {
-            return Err(invalid());
-        } else if values.get("network").is_empty() {
-            return Ok(());
-        } else if nics.windows(2).any(|pair| pair[0].vlan != pair[1].vlan) {
-            // A network replaces the VLANs, which are all that keeps these NICs apart.
-            return Err(invalid());
+        if values.get("network").is_empty() {
+            return if nics.iter().any(NicRequest::is_undecided) { Err(invalid()) } else { Ok(()) };
         }
         lines = vec![&common; nics.len()];
     }
@@ -314,21 +309,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nics_that_were_apart_get_no_common_network() {
+    fn each_nic_gets_its_line_or_the_common_network() {
         let connected = |nics: Value, form: &str| {
             let mut nics: Vec<NicRequest> = serde_json::from_value(nics).unwrap();
             connect(&Values::parse(form.as_bytes()), &mut nics, &mut Draft::default()).ok()?;
             Some(Value::from_iter(nics.iter().map(|nic| json!([nic.network, nic.link, nic.vlan]))))
         };
         let undecided = || json!([{"link": "?"}, {"link": "?", "vlan": ".7"}]);
-        for form in ["", "network=lan", "connections=link%3Dbr1", "connections=br1%0Abr2"] {
+        for form in ["", "connections=link%3Dbr1", "connections=br1%0Abr2"] {
             assert_eq!(connected(undecided(), form), None, "{form}");
         }
         assert_eq!(
             connected(undecided(), "connections=network%3Ddmz%0D%0Alink%3Dbr1"),
             Some(json!([["dmz", null, null], [null, "br1", ".7"]]))
         );
-        assert_eq!(connected(json!([{"vlan": ".7"}, {"vlan": ".8"}]), "network=lan"), None);
         assert_eq!(connected(json!([{"vlan": ".7"}]), "network=lan"), Some(json!([["lan", null, null]])));
     }
 }

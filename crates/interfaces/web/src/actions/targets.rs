@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use model::backup::{Location, Login, Repository, Share, ShareProtocol};
-use protocol::backups::HostKey;
+use protocol::backups::{DEFAULT_DIRECTORY, DEFAULT_S3_REGION, HostKey};
 use protocol::operation::Operation::Request;
 use protocol::wire::RequestId;
 use protocol::wire::requests::{AddBackupTarget, CheckTargetKey, ModifyBackupTarget};
@@ -85,7 +85,7 @@ const SSH_KEY: Field = field("ssh_key", "Private SSH key, in place of a password
     .advanced();
 const OLD_LOGIN: Field = field("login", "", Hidden).current("login");
 const ON_SERVER: Field =
-    field("directory", "Directory", Text).sets(location!(Sftp.path)).current("path").default("cardume");
+    field("directory", "Directory", Text).sets(location!(Sftp.path)).current("path").default(DEFAULT_DIRECTORY);
 
 const PROTOCOL: Field = field("protocol", "Protocol", Choice(&[("smb", "SMB (Windows)"), ("nfs", "NFS")]))
     .sets(location!(Share.protocol))
@@ -99,7 +99,7 @@ const SHARE_USER: Field =
     field("user", "User", Text).sets(location!(Share.user)).current("user").optional("None, as for NFS");
 const SHARE_PASSWORD: Field = field("password", "Password", Secret).sets(location!(Share.password)).optional("");
 const ON_SHARE: Field =
-    field("directory", "Directory", Text).sets(location!(Share.path)).current("path").default("cardume");
+    field("directory", "Directory", Text).sets(location!(Share.path)).current("path").default(DEFAULT_DIRECTORY);
 
 const ENDPOINT: Field =
     field("endpoint", "URL", Text).sets(location!(S3.endpoint)).option("--s3-endpoint").current("endpoint");
@@ -108,7 +108,7 @@ const REGION: Field = field("region", "Region", Text)
     .sets(location!(S3.region))
     .option("--s3-region")
     .current("region")
-    .default("us-east-1");
+    .default(DEFAULT_S3_REGION);
 const ACCESS_KEY: Field = field("access", "Access key", Secret).sets(location!(S3.access_key));
 const SECRET_KEY: Field = field("secret", "Secret key", Secret).sets(location!(S3.secret_key));
 const PREFIX: Field =

@@ -234,9 +234,9 @@ mod tests {
     #[test]
     fn a_form_gives_a_request_and_its_command_line() {
         let form = "instance=web1&system=image:debian&template=drbd&vcpus=2&memory=0,5&disk=20&network=lan&start=on";
-        assert_eq!(draft("instance-create", form).0.errors[0].field, "keys");
-        assert_eq!(draft("instance-create", &format!("{form}&keys=key")).0.errors, []);
-        let (draft, command) = draft("instance-create", &format!("{form}&keyless=on"));
+        let with_key = draft("instance-create", &format!("{form}&keys=key")).0;
+        assert_eq!(with_key.body["cloud_init"], json!({"ssh_keys": ["key"]}));
+        let (draft, command) = draft("instance-create", form);
         assert_eq!(draft.errors, []);
         assert_eq!(
             draft.body,

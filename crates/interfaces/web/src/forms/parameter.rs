@@ -182,13 +182,17 @@ pub const fn typed<Root, Part>(accessor: Accessor<Root, Part>) -> Accessor<Root,
     accessor
 }
 
-/// Leaves out the fields of a struct that are `None`.
 pub fn to_json<Root, Part: Serialize>(_: Accessor<Root, Part>, value: Part) -> Value {
-    let mut value = json!(value);
-    if let Some(fields) = value.as_object_mut() {
-        fields.retain(|_, field| !field.is_null());
+    without_nulls(json!(value))
+}
+
+/// Leaves out the fields that are `None`, of a struct or of each in a list.
+pub fn without_nulls(value: Value) -> Value {
+    match value {
+        Value::Object(fields) => fields.into_iter().filter(|(_, field)| !field.is_null()).collect(),
+        Value::Array(items) => items.into_iter().map(without_nulls).collect(),
+        other => other,
     }
-    value
 }
 
 pub fn snake_case(variant: &str) -> String {

@@ -33,11 +33,14 @@ async fn ask_each(api: &Client, action: &Action, values: &Values) -> Vec<(String
     replies
 }
 
-/// Identifies a form's input. It leaves out secrets, which could be guessed from it.
+/// Identifies a form's input. A secret could be guessed from it, so it has only whether one is given: a form that is
+/// shown again has lost its secrets, and the request without them may deserve another warning.
 fn fingerprint(action: &Action, values: &Values) -> String {
-    let fields = action.fields.iter().filter(|field| !field.kind.is_secret());
-    // Browsers change the ends of lines.
-    let typed = Vec::from_iter(fields.map(|field| Vec::from_iter(values.get(field.name).trim().lines())));
+    let typed = Vec::from_iter(action.fields.iter().map(|field| match values.get(field.name) {
+        secret if field.kind.is_secret() => json!(secret.is_empty()),
+        // Browsers change the ends of lines.
+        text => json!(Vec::from_iter(text.trim().lines())),
+    }));
     digest(&json!([values.all("name"), typed]).to_string()).to_string()
 }
 
@@ -105,4 +108,17 @@ pub fn confirm(body: &mut Value, values: &Values) {
 
 fn field_name(values: &Values) -> String {
     format!("{CONFIRMED}-{}", values.get("name"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_that_was_read_does_not_cover_the_same_form_without_its_password() {
+        let of =
+            |form: &str| fingerprint(crate::actions::find("instance-create").unwrap(), &Values::parse(form.as_bytes()));
+        assert_eq!(of("password=one"), of("password=two"));
+        assert_ne!(of("password=one"), of("password="));
+    }
 }

@@ -45,7 +45,7 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
         let error = error.or(unlisted.as_deref()).or_else(|| lack(field, values.get(field.name), &choices));
         // A link must not slip a value past an owner, under a closed "More options".
         let is_set = action.owner() != super::definition::Owner::Needless && values.get(field.name) != field.preset();
-        is_unfolded |= field.is_advanced && (error.is_some() || is_set || is_named(field, errors));
+        is_unfolded |= field.is_advanced && (error.is_some() || is_set || advised_option(field, errors).is_some());
         if field.is_advanced { &mut advanced } else { &mut basic }.push(input(
             field,
             values.get(field.name),
@@ -70,8 +70,10 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
             @for error in errors.iter().filter(|error| !has_place(error)) {
                 p.notice.bad role="alert" lang="en" { (error.text) }
             }
-            @for field in action.fields.iter().filter(|field| is_named(field, errors)) {
-                p.hint { (tf("In this form, {} is “{}”.", &[&field.parameter.option(), &t(field.label)])) }
+            @for field in action.fields {
+                @if let Some(option) = advised_option(field, errors) {
+                    p.hint { (tf("In this form, {} is “{}”.", &[&option, &t(field.label)])) }
+                }
             }
             @if super::lacks_owner_rights(session, action) {
                 p { a.button href="/ui/owner" target="_blank" { (t("Sign in again in a new tab")) } }
@@ -122,10 +124,13 @@ fn lack(field: &Field, value: &str, choices: &Choices) -> Option<&'static str> {
     }
 }
 
-/// Returns whether an error advises a field by its option, as the cluster's messages do.
-fn is_named(field: &Field, errors: &[Invalid]) -> bool {
+/// Returns the option by which an error advises a field, as the cluster's messages do.
+pub(super) fn advised_option<'a>(field: &Field, errors: &'a [Invalid]) -> Option<&'a str> {
+    let is_its = |word: &str| {
+        field.derived.iter().chain([&field.parameter]).any(|parameter| parameter.option().trim_end_matches('=') == word)
+    };
     let mut words = errors.iter().flat_map(|error| error.text.split(|c: char| !c.is_alphanumeric() && c != '-'));
-    !field.label.is_empty() && words.any(|word| word.starts_with("--") && word == field.parameter.option())
+    words.find(|word| !field.label.is_empty() && word.starts_with("--") && is_its(word))
 }
 
 fn way_back(action: &Action, values: &Values) -> String {

@@ -166,6 +166,15 @@ async fn an_option_that_an_error_advises_is_pointed_out() {
     assert_eq!(form.submit(&[("ignore_failures", "on")]).await.unwrap()["ignore_failures"], true);
 }
 
+#[test]
+fn an_advised_option_is_found_with_its_value_and_behind_a_derived_field() {
+    let text = "Use '--exclude node03' for a server without it, and '--mount-point=no' for an ordinary directory";
+    let errors = [super::draft::Invalid { field: "", text: text.into() }];
+    let fields = actions::find("pool-modify").unwrap().fields.iter();
+    let advised = Vec::from_iter(fields.filter_map(|field| super::render::advised_option(field, &errors)));
+    assert_eq!(advised, ["--exclude", "--mount-point"]);
+}
+
 #[tokio::test]
 async fn a_form_whose_choices_fail_says_why_and_leads_back() {
     let from = HeaderMap::from_iter([(REFERER, "https://cluster01:5080/ui/backups-sftp?name=x".parse().unwrap())]);

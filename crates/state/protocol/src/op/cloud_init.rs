@@ -36,4 +36,16 @@ impl CloudInitRequest {
     pub fn disabled() -> Self {
         Self { enabled: Some(false), ..Self::default() }
     }
+
+    /// Returns what the command and the form ask for if the user says nothing. In the API, an omitted object means no
+    /// seed.
+    pub fn implied_by(disks: &[super::DiskRequest]) -> Option<Self> {
+        disks.iter().any(|disk| disk.image.is_some()).then(Self::default)
+    }
+
+    /// Returns the user data that gives the guest's first user a password. cloud-init takes one in no other way.
+    pub fn user_data_for(password: &str) -> String {
+        // A string of JSON is also one of YAML.
+        format!("#cloud-config\npassword: {}\nchpasswd: {{expire: false}}\n", serde_json::json!(password))
+    }
 }

@@ -62,6 +62,12 @@ impl NicRequest {
     /// got a `network`.
     pub const UNDECIDED_LINK: &str = "?";
 
+    /// Returns what the command and the form ask for if the user says nothing. In the API, as in Ganeti's, an omitted
+    /// list means no NIC.
+    pub fn implied() -> Vec<Self> {
+        vec![Self::default()]
+    }
+
     /// Returns whether the user has yet to say where it is connected.
     pub fn is_undecided(&self) -> bool {
         self.link.as_deref() == Some(Self::UNDECIDED_LINK) && self.network.as_deref().is_none_or(|name| name == "none")

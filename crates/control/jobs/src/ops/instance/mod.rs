@@ -8,6 +8,7 @@ pub mod create;
 pub mod deletion_protection;
 pub mod describe;
 pub mod devices;
+pub(super) mod doubts;
 pub mod failover;
 pub mod force;
 pub mod freeze;

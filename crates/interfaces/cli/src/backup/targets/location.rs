@@ -71,7 +71,7 @@ impl LocationOptions {
             return super::sftp::location(session, &self.sftp, place).await;
         }
         if let Some(place) = text.strip_prefix("UUID=") {
-            let (disk, path) = place.split_once('/').unwrap_or((place, "cardume"));
+            let (disk, path) = place.split_once('/').unwrap_or((place, protocol::backups::DEFAULT_DIRECTORY));
             let disk = disk
                 .parse()
                 .map_err(|_| refused("That is not the UUID of an ext4, XFS or btrfs file system; see 'lsblk --fs'"))?;
@@ -101,7 +101,7 @@ impl S3Options {
             None => std::env::var(name).map_err(|_| refused(format!("Give --s3-credentials-file, or set {name}"))),
         };
         let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-        let region = self.s3_region.clone().unwrap_or("us-east-1".into());
+        let region = self.s3_region.clone().unwrap_or(protocol::backups::DEFAULT_S3_REGION.into());
         let endpoint = self.s3_endpoint.as_ref().map(|url| url.trim_end_matches('/').to_owned());
         Ok(Location::S3(Box::new(Bucket {
             endpoint: endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com")),

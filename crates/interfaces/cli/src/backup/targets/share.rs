@@ -4,6 +4,7 @@ use std::path::Path;
 
 use model::Secret;
 use model::backup::{Location, Share, ShareProtocol};
+use protocol::backups::DEFAULT_DIRECTORY;
 
 use crate::error::{Error, refused};
 use crate::secrets::read_file;
@@ -32,7 +33,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Share>, Error> {
     };
     // `HOST:/EXPORT` is how `mount` writes it.
     let host = host.trim_end_matches(':').trim_start_matches('[').trim_end_matches(']');
-    let path = Some(path.trim_matches('/')).filter(|path| !path.is_empty()).unwrap_or("cardume");
+    let path = Some(path.trim_matches('/')).filter(|path| !path.is_empty()).unwrap_or(DEFAULT_DIRECTORY);
     Ok(Some(Share { protocol, host: host.into(), name: name.into(), path: path.into(), user, password: None }))
 }
 

@@ -110,7 +110,7 @@ pub(crate) struct ImportArgs {
     /// Print the plan and the job's ID as JSON; the job's log goes to standard error
     #[arg(long, conflicts_with = "print_jobid")]
     json: bool,
-    /// Don't ask if this reduces protection
+    /// Don't ask about the cluster's warnings
     // No long name, because Ganeti's scripts may write --force for --force-variant.
     #[arg(short)]
     force: bool,

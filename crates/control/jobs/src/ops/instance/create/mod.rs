@@ -14,7 +14,7 @@ pub use self::plan::{
     warn_of_tiny_memory,
 };
 use super::saved::{Origin, SavedInstance};
-use super::{cloud_init, find_id, start, unused};
+use super::{cloud_init, doubts, find_id, start, unused};
 use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::common::volumes::{self, StoredDisk};
 use crate::ops::common::{attachment, mirrors, private, scripts};
@@ -53,6 +53,9 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Vec<String>, Ha
         op.disks[0].image = Some(image);
     }
     unused::warn_of_creation(ctx, &op).await?;
+    for doubt in doubts::of_creation(&op) {
+        ctx.warn(doubt).await?;
+    }
     let check = || async {
         let mut complete = image::disks::complete(ctx, &op).await?;
         joining::complete(&ctx.state(), &mut complete)?;

@@ -106,7 +106,7 @@ fn a_ceph_pool_is_added_and_a_missing_volume_group_is_refused() -> Result<()> {
     shows(browser, "#pool-ceph", "Available")?;
 
     ok("cd /tmp && head -c 4M /dev/urandom >disk.raw && cardume image add disk.raw");
-    let machine = [("instance", "vm1"), ("system", "image:disk"), ("keyless", "on"), ("start", "")];
+    let machine = [("instance", "vm1"), ("system", "image:disk"), ("password", "a password"), ("start", "")];
     let size = [("memory", "0.125"), ("disk", "4m"), ("template", "rbd")];
     perform(cluster, browser, "instances", "instance-create", &[&machine[..], &size].concat())?;
     let stored = ceph.read(&lab::Ceph::image_of(&field_of(cluster, "disk.uuid/0", "vm1")))?;
