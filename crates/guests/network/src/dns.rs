@@ -117,7 +117,7 @@ impl Zone {
                 reply.add_authorities(self.start_of_authority(query.name()));
             }
             None => {
-                let (servers, first) = (self.upstream_servers(), preferred.load(Ordering::Relaxed));
+                let (servers, first) = (upstream_servers(&self.upstream), preferred.load(Ordering::Relaxed));
                 for index in (0..servers.len()).map(|offset| (first + offset) % servers.len()) {
                     match timeout(UPSTREAM_TIMEOUT, relay(bytes, servers[index], over_tcp)).await {
                         Ok(Ok(answer)) if !is_server_error(&answer) => return Some(answer),
@@ -130,16 +130,32 @@ impl Zone {
         }
         reply.to_vec().ok()
     }
+}
 
-    fn upstream_servers(&self) -> Vec<IpAddr> {
-        if !self.upstream.is_empty() {
-            return self.upstream.iter().copied().map(IpAddr::V4).collect();
-        }
-        let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        text.lines()
-            .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok())
-            .collect()
+fn upstream_servers(named: &[Ipv4Addr]) -> Vec<IpAddr> {
+    if !named.is_empty() {
+        return named.iter().copied().map(IpAddr::V4).collect();
     }
+    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok()).collect()
+}
+
+/// Relays one query as a zone with this [`Zone::upstream`] would. Any answer proves the path, also an error code.
+pub async fn probe_upstream(named: &[Ipv4Addr]) -> io::Result<()> {
+    // Servers answer this by themselves (RFC 6303), so the outcome does not depend on their own way out.
+    let name = Name::from_ascii("1.0.0.127.in-addr.arpa.").map_err(io::Error::other)?;
+    let mut query = Message::new(1, MessageType::Query, OpCode::Query);
+    query.add_query(Query::query(name, RecordType::PTR)).metadata.recursion_desired = true;
+    let (query, mut errors) = (query.to_vec().map_err(io::Error::other)?, Vec::new());
+    for server in upstream_servers(named) {
+        let kind = match timeout(UPSTREAM_TIMEOUT, relay(&query, server, false)).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => error.kind(),
+            Err(_) => io::ErrorKind::TimedOut,
+        };
+        errors.push(format!("no answer from UDP port {PORT} of {server} ({kind})"));
+    }
+    Err(io::Error::other(if errors.is_empty() { "there are none".to_owned() } else { errors.join(", ") }))
 }
 
 /// Returns whether a program listens on the DNS port of all addresses, by binding it on an unused loopback address.

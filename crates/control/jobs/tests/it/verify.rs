@@ -45,6 +45,11 @@ fn every_problem_is_shown_although_the_checks_of_the_verification_find_nothing()
 }
 
 #[test]
+fn the_path_from_browsers_is_shown_as_unknown() {
+    assert!(verify(&Lab::new()).contains("NOTICE: it is unknown whether browsers and API clients reach TCP port 5080"));
+}
+
+#[test]
 fn a_clock_difference_is_shown_once() {
     let lab = Lab::new();
     lab.set_problem(Code::ClockSkew, "node02");

@@ -13,7 +13,7 @@ use model::certificate::Challenge;
 use model::links::NodeNetwork;
 use model::{Disk, Instance, Level, Node, NodeId, State};
 use protocol::health::{NodePort, Traffic};
-use query::health::{LinkWatch, Passed, PortWatch};
+use query::health::{LinkWatch, Passed, PortWatch, used_private_networks};
 use rpc::Lane;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -35,7 +35,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The most nodes that one server probes, so that the cost does not grow with the square of the cluster's size.
 const MAX_PEERS: usize = 8;
 /// The most private networks whose DNS is probed. A firewall's rule usually covers them all.
-const MAX_NETWORKS: usize = 8;
+pub(super) const MAX_NETWORKS: usize = 8;
 
 /// Keeps the facts about links current, until it is dropped.
 pub(super) async fn watch(member: &Member, results: &SharedProbes) {
@@ -118,6 +118,7 @@ fn common_instances(state: &State, one: NodeId, other: NodeId) -> impl Iterator<
 pub(super) struct Ports {
     of_nodes: PortWatch,
     of_outsiders: PortWatch,
+    unjudged: BTreeSet<NodePort>,
 }
 
 /// Keeps the facts about ports current, until it is dropped.
@@ -134,7 +135,7 @@ pub(super) async fn watch_ports(member: &Member, results: &SharedProbes, ports: 
 }
 
 /// Probes the ports until each has a verdict, and returns whether none is blocked that must be open. Those of outsiders
-/// are probed if `are_all_due`, and while one of them is a problem.
+/// are probed if `are_all_due`, and while one of them is a problem or has no verdict.
 pub(super) async fn probe_ports(
     member: &Member,
     results: &SharedProbes,
@@ -146,9 +147,9 @@ pub(super) async fn probe_ports(
     if member.state().level < Level::NETWORK_PROBES {
         return true;
     }
-    let Ports { of_nodes, of_outsiders } = &mut *ports;
+    let Ports { of_nodes, of_outsiders, unjudged } = &mut *ports;
     let is_fine = |watch: &PortWatch| watch.blocked().iter().all(|it| it.port.traffic == Traffic::Vnc);
-    let has_outsiders = are_all_due || !is_fine(of_outsiders);
+    let has_outsiders = are_all_due || !is_fine(of_outsiders) || !unjudged.is_empty();
     let nodes = async {
         loop {
             let needed = needed_ports(&member.state(), member.id, &member.config);
@@ -162,14 +163,42 @@ pub(super) async fn probe_ports(
         if has_outsiders {
             let (state, own) = (member.state(), member.id);
             let needed = rpc::offload(move || outsiders_ports(&state, own)).await;
-            while !of_outsiders.record(failing_ports(member, needed.clone()).await) {
+            let (dns, others): (BTreeSet<_>, BTreeSet<_>) = needed.into_iter().partition(|it| it.traffic.is_dns());
+            loop {
+                let (mut errors, verdicts) =
+                    tokio::join!(failing_ports(member, others.clone()), judge_dns(member, &dns));
+                *unjudged = dns.iter().filter(|port| !verdicts.contains_key(*port)).copied().collect();
+                let dropped = verdicts.into_iter().filter(|(_, passes)| !*passes);
+                errors.extend(dropped.map(|(port, _)| (port, "a firewall drops it".to_owned())));
+                if of_outsiders.record(errors) {
+                    break;
+                }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     };
     tokio::join!(nodes, outsiders);
+    results.lock().unjudged_ports.clone_from(unjudged);
     results.lock().blocked_ports = Some([of_nodes.blocked(), of_outsiders.blocked()].concat());
     is_fine(of_nodes) && is_fine(of_outsiders)
+}
+
+/// Returns whether this node's firewall passes each of its DNS ports, as far as the probes tell.
+async fn judge_dns(member: &Member, ports: &BTreeSet<NodePort>) -> BTreeMap<NodePort, bool> {
+    let (state, mut verdicts) = (member.state(), BTreeMap::new());
+    // In turn, because the two probes of a network would take each other's packet for their own on the bridge.
+    for traffic in [Traffic::Dns, Traffic::DnsOverTcp] {
+        let (state, over_tcp, mut probes) = (&state, traffic == Traffic::DnsOverTcp, Vec::new());
+        for &port in ports {
+            if port.traffic == traffic {
+                probes.push(async move {
+                    Some((port, probe_dns(state, member.id, *port.address.ip(), over_tcp, probe_timeout(state)).await?))
+                });
+            }
+        }
+        verdicts.extend(join_all(probes).await.into_iter().flatten());
+    }
+    verdicts
 }
 
 /// Runs one round, and returns the error of each port that has failed although its node answers at that address.
@@ -179,10 +208,8 @@ async fn failing_ports(member: &Member, ports: BTreeSet<NodePort>) -> BTreeMap<N
         let timeout = probe_timeout(state);
         let outcome = match port.traffic {
             Traffic::Vxlan => probe_vxlan(state, member.id, *port.address.ip(), timeout).await?,
-            Traffic::Dns => {
-                let outcome = probe_dns(state, member.id, *port.address.ip(), timeout).await?;
-                return outcome.is_err().then(|| (port, "a firewall drops it".to_owned()));
-            }
+            // See `judge_dns`.
+            Traffic::Dns | Traffic::DnsOverTcp => return None,
             Traffic::Cluster
             | Traffic::Replication
             | Traffic::Api
@@ -295,9 +322,9 @@ fn outsiders_ports(state: &State, from: NodeId) -> BTreeSet<NodePort> {
         }
     }
     if state.gateway_node() == Some(from) {
-        let private = state.networks.values().filter(|network| network.is_private());
-        for gateway in private.filter_map(|network| network.settings.gateway).take(MAX_NETWORKS) {
+        for gateway in used_private_networks(state).filter_map(|network| network.settings.gateway).take(MAX_NETWORKS) {
             add(from, Traffic::Dns, gateway, DNS_PORT);
+            add(from, Traffic::DnsOverTcp, gateway, DNS_PORT);
         }
     }
     ports

@@ -1,8 +1,11 @@
-//! Probes what this server would use outside the cluster: fence devices, backup and alert targets, and directories.
+//! Probes what this server would use outside the cluster: fence devices, backup and alert targets, directories, and
+//! the name servers behind private networks.
 //!
 //! Most of these are used only by the master, or only in an emergency, so a server that can't reach one would otherwise
 //! find out when it is too late. A probe switches no power, sends no alert, and leaves nothing behind.
 
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use agent::{Member, SharedProbes};
@@ -14,7 +17,10 @@ use model::{Fence, Level, NodeId, State};
 use protocol::Failure;
 use protocol::agent::FenceAction;
 use protocol::health::OutsideTarget;
+use query::health::used_private_networks;
 use tokio::time::{sleep, timeout};
+
+use super::links::MAX_NETWORKS;
 
 /// Each probe is a login that the other side may record, and may wake a NAS.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -31,6 +37,7 @@ enum Probe<'a> {
     Backup(&'a Repository),
     Alert(&'a Channel),
     Directory(&'a Directory),
+    NameServers(&'a [Ipv4Addr]),
 }
 
 /// Keeps the facts about outside targets current, until it is dropped.
@@ -49,8 +56,9 @@ pub(super) async fn probe_all(member: &Member, results: &SharedProbes) -> bool {
     if state.level < Level::NETWORK_PROBES {
         return true;
     }
-    let mut probes = Vec::new();
+    let (mut probes, resolver, mut has_resolver) = (Vec::new(), OutsideTarget::NameServers(Vec::new()), false);
     for (target, probe) in targets(&state, member.id) {
+        has_resolver |= target == resolver;
         probes.push(async move {
             probe.run(member).await.err()?;
             sleep(CONFIRMATION_DELAY).await;
@@ -58,8 +66,11 @@ pub(super) async fn probe_all(member: &Member, results: &SharedProbes) -> bool {
         });
     }
     let failing = Vec::from_iter(join_all(probes).await.into_iter().flatten());
-    let is_fine = failing.is_empty();
-    results.lock().unreachable_targets = Some(failing);
+    let mut results = results.lock();
+    results.has_resolved |= has_resolver && failing.iter().all(|(target, _)| *target != resolver);
+    // A site whose name servers have never answered may have none.
+    let is_fine = failing.iter().all(|(target, _)| *target == resolver && !results.has_resolved);
+    results.unreachable_targets = Some(failing);
     is_fine
 }
 
@@ -82,7 +93,11 @@ fn targets(state: &State, from: NodeId) -> Vec<(OutsideTarget, Probe<'_>)> {
     let alerts = alerts.map(|target| (OutsideTarget::Alert(target.name.clone()), Probe::Alert(&target.channel)));
     let directories = state.accounts.directories.iter().filter(|_| own.may_be_master());
     let directories = directories.map(|(name, it)| (OutsideTarget::Directory(name.clone()), Probe::Directory(it)));
-    fences.chain(backups).chain(alerts).chain(directories).collect()
+    let forwarding = used_private_networks(state).filter(|_| state.gateway_node() == Some(from));
+    let upstream = BTreeSet::from_iter(forwarding.map(|network| &network.settings.nameservers)).into_iter();
+    let upstream =
+        upstream.take(MAX_NETWORKS).map(|it| (OutsideTarget::NameServers(it.clone()), Probe::NameServers(it)));
+    fences.chain(backups).chain(alerts).chain(directories).chain(upstream).collect()
 }
 
 impl Probe<'_> {
@@ -101,6 +116,9 @@ impl Probe<'_> {
             }
             Probe::Alert(channel) => crate::alerts::probe(member, channel).await,
             Probe::Directory(directory) => crate::directories::probe(member, directory).await,
+            Probe::NameServers(named) => {
+                agent::networks::probe_upstream(named).await.map_err(|error| Failure::failed(error.to_string()))
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use network::dns::{Zone, serve};
+use network::dns::{Zone, probe_upstream, serve};
 use tokio::net::UdpSocket;
 
 #[test]
@@ -49,6 +49,28 @@ fn failing_name_servers_are_skipped_and_a_silent_one_is_not_asked_first_again() 
             codes = async { [ask().await, ask().await] } => assert_eq!(codes, [ResponseCode::NXDomain; 2]),
         }
         assert_eq!(asked.take(), [silent, bad, good, bad, good]);
+        Ok(())
+    });
+}
+
+#[test]
+fn any_answer_of_any_upstream_server_passes_the_probe() {
+    crate::in_namespace(|net| async move {
+        network::link::set_up(&net, "lo").await?;
+        let [closed, refusing] = [2, 3].map(|host| Ipv4Addr::new(127, 0, 0, host));
+        let error = probe_upstream(&[closed]).await.unwrap_err();
+        assert_eq!(error.to_string(), "no answer from UDP port 53 of 127.0.0.2 (connection refused)");
+
+        let (socket, servers) = (UdpSocket::bind((refusing, 53)).await.unwrap(), [closed, refusing]);
+        let refusal = async {
+            let mut query = [0; 512];
+            let (length, client) = socket.recv_from(&mut query).await.unwrap();
+            let id = Message::from_vec(&query[..length]).unwrap().metadata.id;
+            let reply = Message::error_msg(id, OpCode::Query, ResponseCode::Refused).to_vec().unwrap();
+            socket.send_to(&reply, client).await.unwrap();
+        };
+        let (outcome, ()) = tokio::join!(probe_upstream(&servers), refusal);
+        outcome.unwrap();
         Ok(())
     });
 }

@@ -144,15 +144,18 @@ fn a_dns_probe_meets_the_rules_for_guests_and_has_no_verdict_off_the_gateway() {
     let (node, _peer) = pair();
     let (segment, endpoint, gateway) = (Segment(1), Ipv4Addr::new(10, 9, 0, 1), Ipv4Addr::new(10, 8, 0, 1));
     node.configure(|net| async move { segment.ensure(&net, 1450, endpoint, &[PEER].into()).await }).unwrap();
-    let path = dns_probe::Path { segment, endpoint, guest: Ipv4Addr::new(10, 8, 0, 2), gateway, gateway_mac: PEER_MAC };
-    let passes = |ms| {
+    let (guest, gateway_mac) = (Ipv4Addr::new(10, 8, 0, 2), PEER_MAC);
+    let passes = |over_tcp, ms| {
+        let path = dns_probe::Path { segment, endpoint, guest, gateway, gateway_mac, over_tcp };
         node.configure(|_| async move { Ok(dns_probe::passes(path, Duration::from_millis(ms)).await.ok()) }).unwrap()
     };
     shell(&node, "ip link set lo up; ip link set cdbr0001 address 02:00:00:00:00:02");
-    assert_eq!(passes(200), None);
+    assert_eq!([passes(false, 200), passes(true, 200)], [None; 2]);
     shell(&node, "ip address add 10.8.0.1/24 dev cdbr0001");
-    assert_eq!(passes(10_000), Some(true));
-    let chain = "chain input { type filter hook input priority 0; iifname cdbr0001 udp dport 53 drop; }";
-    shell(&node, &format!("nft 'table ip site {{ {chain}; }}'"));
-    assert_eq!(passes(1000), Some(false));
+    for (dropped, is_tcp) in [("udp", false), ("tcp", true)] {
+        let rules = format!("ct state invalid drop; iifname cdbr0001 {dropped} dport 53 drop");
+        let chain = format!("chain input {{ type filter hook input priority 0; {rules}; }}");
+        shell(&node, &format!("nft 'flush ruleset; table ip site {{ {chain}; }}'"));
+        assert_eq!([passes(is_tcp, 1000), passes(!is_tcp, 10_000)], [Some(false), Some(true)], "{dropped}");
+    }
 }

@@ -213,15 +213,20 @@ fn ports(found: &mut Findings<'_>) {
         is_complete &= ports.is_some();
         // The problem `firewall_dropping` names the table.
         let drops_dns = survey.facts(*id).is_some_and(|facts| !facts.probes.dropped_dns.is_empty());
-        let ports = ports.into_iter().flatten().filter(|it| !(drops_dns && it.port.traffic == Traffic::Dns));
+        let ports = ports.into_iter().flatten().filter(|it| !(drops_dns && it.port.traffic.is_dns()));
         for BlockedPort { port, why } in ports {
             blocked.entry(*port).or_insert((Vec::new(), why.as_str())).0.push(&node.name);
         }
     }
     for (id, node) in &state.nodes {
+        let unjudged = survey.facts(*id).and_then(|facts| facts.probes.unjudged_ports.first());
+        if let Some(NodePort { address, .. }) = unjudged.filter(|_| state.gateway_node() == Some(*id)) {
+            let port = format!("port {} of {} at {}", address.port(), node.name, address.ip());
+            note(found, format!("It is unknown whether guests reach {port}, for DNS: the probe has no result."));
+        }
         let text_of = |(NodePort { traffic, address, .. }, (from, why)): &(&NodePort, &(Vec<&str>, &str))| {
             let protocol = if matches!(traffic, Traffic::Vxlan | Traffic::Dns) { "UDP" } else { "TCP" };
-            let from = if *traffic == Traffic::Dns { "A guest".to_owned() } else { from.join(", ") };
+            let from = if traffic.is_dns() { "A guest".to_owned() } else { from.join(", ") };
             let port = format!("{protocol} port {} of {} at {}", address.port(), node.name, address.ip());
             format!("{from} cannot reach {port}, for {}: {why}.", purpose(state, *traffic))
         };
@@ -229,7 +234,7 @@ fn ports(found: &mut Findings<'_>) {
             blocked.iter().filter(|(port, _)| port.node == *id).partition(|(port, _)| port.traffic == Traffic::Vnc);
         if let Some(console) = consoles.first() {
             let text = format!("{} That is right if the firewall admits only administrators.", text_of(console));
-            found.for_verify.push(Finding::warning(Finding::UNCHECKED_CODE, "cluster", found.cluster_name(), text));
+            note(found, text);
         }
         if own.is_empty() || !is_up(found.node_state(*id)) {
             if !is_complete {
@@ -248,6 +253,17 @@ fn ports(found: &mut Findings<'_>) {
     }
 }
 
+fn note(found: &mut Findings<'_>, text: String) {
+    found.for_verify.push(Finding::warning(Finding::UNCHECKED_CODE, "cluster", found.cluster_name(), text));
+}
+
+/// Returns the private networks in which a guest runs.
+pub fn used_private_networks(state: &model::State) -> impl Iterator<Item = &model::Network> {
+    let nics = state.instances.values().filter(|instance| instance.run.is_some()).flat_map(|instance| &instance.nics);
+    let used = BTreeSet::from_iter(nics.filter_map(|nic| nic.network));
+    used.into_iter().filter_map(move |id| state.networks.get(&id)).filter(|network| network.is_private())
+}
+
 fn purpose(state: &model::State, traffic: Traffic) -> String {
     match traffic {
         Traffic::Cluster => "new connections of the cluster".into(),
@@ -256,7 +272,7 @@ fn purpose(state: &model::State, traffic: Traffic) -> String {
         Traffic::Api => "the remote API and joining".into(),
         Traffic::Acme => "the challenges of ACME".into(),
         Traffic::Vnc => "VNC".into(),
-        Traffic::Dns => "the DNS of private networks".into(),
+        Traffic::Dns | Traffic::DnsOverTcp => "the DNS of private networks".into(),
         Traffic::Vxlan => {
             let private = state.networks.values().filter(|network| network.is_private());
             let names = Vec::from_iter(private.map(|network| network.name.as_str()));
@@ -271,7 +287,7 @@ fn purpose(state: &model::State, traffic: Traffic) -> String {
 
 fn outside_targets(found: &mut Findings<'_>) {
     let (state, survey) = (found.state, found.survey);
-    for (_, name, failing) in found.probed(Code::TargetUnreachable, |probes| probes.unreachable_targets.as_ref()) {
+    for (from, name, failing) in found.probed(Code::TargetUnreachable, |probes| probes.unreachable_targets.as_ref()) {
         // The probes are rare, and a target may have been removed since.
         let texts = Vec::from_iter(failing.iter().filter_map(|(target, why)| {
             let target = match target {
@@ -294,6 +310,19 @@ fn outside_targets(found: &mut Findings<'_>) {
                 }
                 OutsideTarget::Directory(name) => {
                     state.accounts.directories.get(name).map(|_| format!("directory '{name}'"))?
+                }
+                OutsideTarget::NameServers(named) => {
+                    let is_gateway = state.gateway_node() == Some(from);
+                    let network =
+                        used_private_networks(state).find(|it| is_gateway && it.settings.nameservers == *named)?;
+                    let whose = if named.is_empty() { "name servers in its /etc/resolv.conf" } else { "name servers" };
+                    let target = format!("{whose} for the private network {}", network.name);
+                    if named.is_empty() && !survey.facts(from)?.probes.has_resolved {
+                        let advice = "If its guests need outside names, see 'cardume network modify --nameservers'.";
+                        note(found, format!("{name} cannot use the {target}: {why}. {advice}"));
+                        return None;
+                    }
+                    target
                 }
             };
             Some(format!("{name} cannot use the {target}: {}.", why.trim_end_matches('.')))

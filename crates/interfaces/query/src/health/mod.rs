@@ -59,7 +59,7 @@ use protocol::health::{
 pub use self::clock::ClockWatch;
 pub use self::failover::{protection, room_mib};
 pub use self::inspection::Inspection;
-pub use self::links::{LinkWatch, Passed, PortWatch};
+pub use self::links::{LinkWatch, Passed, PortWatch, used_private_networks};
 pub use self::nodes::node_state;
 pub use self::repairs::{due_renewal, due_repair};
 pub use self::replicas::copies;

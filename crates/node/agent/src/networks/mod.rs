@@ -32,7 +32,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub(crate) use self::backends::answers_http;
-pub use self::echo::{DNS_PORT, VXLAN_PORT, probe_dns, probe_vxlan};
+pub use self::echo::{DNS_PORT, VXLAN_PORT, probe_dns, probe_upstream, probe_vxlan};
 pub(crate) use self::interfaces::{format_mac, netlink, parse_mac};
 use self::master_ip::MasterIpManager;
 use self::plan::{Plan, is_needed};

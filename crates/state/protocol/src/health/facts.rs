@@ -46,6 +46,12 @@ pub struct Probes {
     /// The ports of other nodes that it can't reach, although those nodes answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub blocked_ports: Option<Vec<BlockedPort>>,
+    /// The ports whose last probe has proved nothing.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unjudged_ports: BTreeSet<NodePort>,
+    /// Whether a name server of its `resolv.conf` has answered a probe since its daemon started.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_resolved: bool,
     /// The things outside the cluster that it would use and can't, each with the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreachable_targets: Option<Vec<(OutsideTarget, String)>>,
@@ -203,6 +209,14 @@ pub enum Traffic {
     Vnc,
     /// The queries of guests in a private network. The gateway node probes its own port.
     Dns,
+    /// Those whose answers are too large for a datagram.
+    DnsOverTcp,
+}
+
+impl Traffic {
+    pub fn is_dns(self) -> bool {
+        matches!(self, Self::Dns | Self::DnsOverTcp)
+    }
 }
 
 /// A port that has failed several probes in a row.
@@ -225,6 +239,8 @@ pub enum OutsideTarget {
     Alert(String),
     /// The directory of this name.
     Directory(String),
+    /// The name servers to which the gateway of a private network forwards; if empty, those of its `resolv.conf`.
+    NameServers(Vec<Ipv4Addr>),
 }
 
 /// What a node has found by ARP. It lists only exceptions, because it is sent with every health report.

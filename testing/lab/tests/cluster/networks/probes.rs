@@ -92,15 +92,24 @@ fn a_firewall_that_blocks_a_port_is_named() {
     wait_for_text(cluster, "port_blocked", vxlan);
 
     // Only traffic shows that, because the table names the port.
-    for node in ["node01", "node02"] {
-        accept_only(node, "udp dport 53 drop; th dport { 53, 4789, 5080-5082 }");
+    for protocol in ["UDP", "TCP"] {
+        for node in ["node01", "node02"] {
+            accept_only(
+                node,
+                &format!("{} dport 53 drop; th dport {{ 53, 4789, 5080-5082 }}", protocol.to_lowercase()),
+            );
+        }
+        let text = format!("A guest cannot reach {protocol} port 53 of node0");
+        eventually(&text, || cluster.run("node01", "cardume cluster verify").stdout.contains(&text));
     }
-    eventually("a verification probes DNS", || {
-        cluster.run("node01", "cardume cluster verify").stdout.contains("A guest cannot reach UDP port 53 of node0")
-    });
     for node in ["node01", "node02"] {
         accept_only(node, "th dport { 53, 4789, 5080-5082 }");
     }
+    wait_for_end(cluster, "node01", "port_blocked");
+
+    // The client has no name server, which matters only while a guest runs in the network.
+    wait_for_text(cluster, "target_unreachable", "network backend: no answer from UDP port 53 of 10.0.0.100");
+    cluster.ok("node01", "cardume service remove app && cardume instance shutdown --timeout=0 vm1");
     wait_for_health(cluster, "node01");
 }
 

@@ -73,6 +73,41 @@ fn an_outside_target_is_named_while_it_exists() {
 }
 
 #[test]
+fn silent_name_servers_are_a_problem_if_they_were_named_or_have_answered() {
+    let with = |named: Vec<Ipv4Addr>, has_resolved| {
+        let mut cluster = Fixture::new();
+        let id = model::NetworkId(model::Uuid::nil());
+        let network = serde_json::json!({"name": "a", "subnet": null, "ctime": 0, "mtime": 0, "serial_no": 1,
+            "settings": {"private": {"id": 1, "mtu": 1450}, "nameservers": named}});
+        cluster.state.networks.insert(id, serde_json::from_value(network).unwrap());
+        cluster.add_nic("cdbr0001");
+        cluster.vm1().nics.last_mut().unwrap().network = Some(id);
+        let probes = &mut cluster.facts(1).probes;
+        probes.unreachable_targets = Some(vec![(OutsideTarget::NameServers(named), "why".into())]);
+        probes.has_resolved = has_resolved;
+        cluster
+    };
+    let counts = |cluster: &Fixture| (cluster.texts_of(Code::TargetUnreachable).len(), cluster.report().notes.len());
+    assert_eq!([false, true].map(|has_resolved| counts(&with(vec![], has_resolved))), [(0, 1), (1, 0)]);
+
+    let mut cluster = with(vec![ADDRESS], false);
+    let text = "node01 cannot use the name servers for the private network a: why.";
+    assert_eq!(cluster.texts_of(Code::TargetUnreachable), [text]);
+    cluster.vm1().nics.clear();
+    assert_eq!(counts(&cluster), (0, 0));
+}
+
+#[test]
+fn a_dns_probe_without_a_result_is_a_note() {
+    let mut cluster = Fixture::new();
+    let port = NodePort { node: NodeId(1), traffic: Traffic::DnsOverTcp, address: "10.9.0.1:53".parse().unwrap() };
+    cluster.facts(1).probes.unjudged_ports = [port].into();
+    let report = cluster.report();
+    assert_eq!(report.verdict, Verdict::Ok);
+    assert!(report.notes[0].text.starts_with("It is unknown whether guests reach port 53 of node01 at 10.9.0.1"));
+}
+
+#[test]
 fn a_conflict_names_both_holders() {
     let mut cluster = Fixture::with_neighbours();
     let mut text_of = |address: &str, instance, other: &str| {

@@ -52,6 +52,7 @@ pub(super) async fn check(report: &mut Report<'_>) -> Result<(), Halt> {
                     that, run 'cardume cluster modify --witness-commands=no'";
         report.warning("ECLUSTERCFG", "cluster", &cluster.name, text.into()).await?;
     }
+    report.notice(unchecked::BROWSERS).await?;
     for text in unchecked::paths(&state) {
         report.warning(Problem::UNCHECKED_CODE, "cluster", &cluster.name, text).await?;
     }

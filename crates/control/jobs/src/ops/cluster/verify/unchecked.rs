@@ -3,7 +3,10 @@
 use model::State;
 use model::certificate::Challenge;
 
-/// Returns a sentence for each.
+/// Holds for every cluster, so only a verification says it, and `cardume status` has no note.
+pub(super) const BROWSERS: &str = "it is unknown whether browsers and API clients reach TCP port 5080 of the servers";
+
+/// Returns a sentence for each of the others.
 pub(super) fn paths(state: &State) -> Vec<String> {
     let mut paths = Vec::new();
     if let Some(acme) = &state.acme {
@@ -23,6 +26,11 @@ pub(super) fn paths(state: &State) -> Vec<String> {
     if let Some((first, last)) = consoles.first().zip(consoles.last()) {
         let ports = if first == last { format!("port {first}") } else { format!("ports {first} to {last}") };
         paths.push(format!("it is unknown whether administrators reach VNC on TCP {ports} of the servers"));
+    }
+    let nics = state.instances.values().filter(|instance| instance.run.is_some()).flat_map(|instance| &instance.nics);
+    if nics.filter_map(|nic| state.networks.get(&nic.network?)).any(model::Network::is_private) {
+        let path = "guests in private networks reach the outside through NAT";
+        paths.push(format!("it is unknown whether {path}; only the gateway's firewall rules are checked"));
     }
     paths
 }
