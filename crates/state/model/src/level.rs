@@ -83,6 +83,8 @@ impl Level {
     pub const DIRECTED_FLOWS: Self = Self(10);
     /// The rule sets of standby copies follow their source.
     pub const FOLLOWED_RULE_SETS: Self = Self(10);
+    /// The addition of a rule set is rejected if its name is in use by then.
+    pub const UNUSED_RULE_SET_NAMES: Self = Self(10);
     /// Backup targets hold the list of instances. With it a site is restored, or followed by standby copies, as a whole.
     pub const SITE_RECOVERY: Self = Self(10);
 

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use model::Level;
+use model::firewall::{FirewallChange, RuleSet};
+use model::{Command, Level, Rejection};
 use protocol::Opcode;
 use serde_json::{Value, json};
 
 use crate::backups::{backup, restore, with_mirrored};
 use crate::interruption::{Case, succeeds};
 use crate::lab::{Fault, Lab};
+use crate::transcript::{Event, Transcript};
 
 fn op(id: &str, parameters: Value) -> Opcode {
     Opcode::read(id, parameters.as_object().unwrap().clone()).unwrap()
@@ -62,6 +64,25 @@ fn a_wrong_change_is_refused_and_an_unconfirmed_one_fails() {
     assert_eq!(lab.state().firewall, before.firewall);
     lab.fault("ApplyFirewall", 1, Fault::Refused);
     assert!(lab.run(modify(json!({"outgoing": "deny"}))).unwrap_err().text.contains("has not confirmed"));
+}
+
+#[test]
+fn an_addition_in_flight_does_not_replace_a_set_that_an_instance_has_brought_along() {
+    let lab = Lab::after(with_mirrored);
+    lab.inner().transcript = Transcript::Recording(Vec::new());
+    lab.run_to_success(op("OP_FIREWALL_ADD", json!({"set_name": "own", "rules": ["in allow icmp"]})));
+    let Transcript::Recording(events) = std::mem::take(&mut lab.inner().transcript) else { unreachable!() };
+    let proposed = events.into_iter().flat_map(|event| match event {
+        Event::Proposed(commands) => commands,
+        _ => Vec::new(),
+    });
+    let addition = Vec::from_iter(proposed.filter(|command| matches!(command, Command::Firewall(_))));
+
+    let lab = Lab::after(with_mirrored);
+    let (instance, sets) = (lab.instance("vm1").unwrap().id, [("own".to_owned(), RuleSet::default())].into());
+    lab.apply(vec![Command::Firewall(FirewallChange::Inherit { instance, sets, exclusive: false })]).unwrap();
+    assert!(matches!(lab.apply(addition), Err(Rejection::Exists { .. })));
+    assert_eq!(lab.state().firewall.sets["own"], RuleSet::default());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::unknown;
+use super::{exists, unknown};
 use crate::firewall::{Firewall, FirewallChange, Following, Peer, RuleSet};
 use crate::network::is_dns_label;
 use crate::{Applied, InstanceId, Rejection, State, limits, tags};
@@ -31,6 +31,8 @@ impl State {
                     next.attached.entry(find(id)?.id).or_default().insert(name.clone());
                 }
             }
+            FirewallChange::RequireUnused(name) if next.sets.contains_key(name) => return Err(exists("Rule set", name)),
+            FirewallChange::RequireUnused(_) => {}
             FirewallChange::Remove(name) => {
                 next.sets.remove(name).ok_or_else(|| unknown("Rule set", name))?;
                 next.followed.remove(name);

@@ -211,6 +211,9 @@ pub enum FirewallChange {
         /// The instances to detach it from.
         detach: BTreeSet<InstanceId>,
     },
+    /// Rejects its entry if a set of this name exists. It precedes the `Set` that adds one, because an instance can
+    /// bring a set along at any moment.
+    RequireUnused(String),
     /// Removes the set of this name.
     Remove(String),
     /// Makes the sets of these names apply to a restored, imported or cloned instance. A set that the cluster lacks is
@@ -238,6 +241,7 @@ impl FirewallChange {
     pub(crate) fn since(&self) -> Level {
         match self {
             Self::Set { set, .. } => since([set.as_ref()]),
+            Self::RequireUnused(_) => Level::UNUSED_RULE_SET_NAMES,
             Self::Remove(_) => Level::MIN,
             Self::Inherit { sets, .. } => since(sets.values()),
             Self::Follow { .. } | Self::StartFollowing(_) => Level::FOLLOWED_RULE_SETS,

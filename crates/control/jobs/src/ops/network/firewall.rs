@@ -51,7 +51,9 @@ async fn create(
     if !ctx.is_done(CHANGE) {
         check_unused(&ctx.state())?;
     }
-    commit(ctx, plan).await
+    // It may also do so while this proposal is on its way, which only the state machine can see.
+    let unused = Command::Firewall(FirewallChange::RequireUnused(name.to_owned()));
+    commit(ctx, (ctx.state().level >= Level::UNUSED_RULE_SET_NAMES).then_some(unused), plan).await
 }
 
 pub async fn set_params(ctx: &Context, op: FirewallSetParams) -> Result<(), Halt> {
@@ -236,7 +238,7 @@ async fn execute(
     name: &str,
     change: impl FnOnce(&State) -> Result<FirewallChange, Failure>,
 ) -> Result<(), Halt> {
-    commit(ctx, plan(ctx, name, change).await?).await
+    commit(ctx, None, plan(ctx, name, change).await?).await
 }
 
 async fn plan(
@@ -269,8 +271,8 @@ async fn plan(
     ctx.step("check", check).await
 }
 
-async fn commit(ctx: &Context, Plan { change, affected }: Plan) -> Result<(), Halt> {
-    ctx.commit(CHANGE, vec![Command::Firewall(change)]).await?;
+async fn commit(ctx: &Context, condition: Option<Command>, Plan { change, affected }: Plan) -> Result<(), Halt> {
+    ctx.commit(CHANGE, condition.into_iter().chain([Command::Firewall(change)]).collect()).await?;
     enforce(ctx, &affected).await?;
     Ok(())
 }
