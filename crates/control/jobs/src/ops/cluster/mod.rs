@@ -59,6 +59,7 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<(), Halt>
 
 async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Halt> {
     let state = ctx.state();
+    let change = planned(&state, op)?;
     if let Some(group) = op.vg_name.as_deref().filter(|group| !group.is_empty()) {
         // Every node that can run instances needs this volume group.
         let nodes = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline);
@@ -76,7 +77,6 @@ async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Ha
             }
         }
     }
-    let change = planned(&state, op)?;
     ft::check_defaults(ctx, &state, &change).await?;
     Ok(change)
 }

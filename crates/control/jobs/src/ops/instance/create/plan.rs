@@ -97,15 +97,21 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     let beparams = params::check(params::BACKEND, &op.beparams).map_err(|error| refused("beparams", error))?;
     check_memory_bounds(&state.filled_beparams(&beparams)).at("beparams/memory")?;
     let nics = plan_nics(ctx, &state, &op.nics)?;
-    let (primary, secondaries) = match (only_node, &op.pnode) {
+    let given_nodes = match (only_node, &op.pnode) {
         (Some(node), _) if template.is_mirrored() => {
-            (node, Vec::from_iter(deferred::partner(&state, node, &requested_pools(&state, op, template)?)))
+            Some((node, Vec::from_iter(deferred::partner(&state, node, &requested_pools(&state, op, template)?))))
         }
-        (Some(node), _) => (node, Vec::new()),
-        (None, Some(name)) => named_nodes(&state, name, op, template)?,
-        (None, None) => {
-            // Before the servers are asked, where the plan of a configuration file ends.
-            check_disk_count(template, op.disks.len()).at("disks")?;
+        (Some(node), _) => Some((node, Vec::new())),
+        (None, Some(name)) => Some(named_nodes(&state, name, op, template)?),
+        (None, None) => None,
+    };
+    // Before any server is asked, which can take half a minute.
+    let os = checked_os(&state, op)?;
+    check_disks(op, template)?;
+    let notes = notes::checked(op.notes.as_deref().unwrap_or_default())?;
+    let (primary, secondaries) = match given_nodes {
+        Some(nodes) => nodes,
+        None => {
             // Requirements from a network or an OS depend on the chosen node, and are checked afterwards.
             let links = nics.iter().filter(|nic| nic.network.is_none());
             let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
@@ -122,22 +128,6 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         }
     };
     let op = &with_adopted_sizes(ctx, &state, op, template, primary).await?;
-    let os = match &op.os_type {
-        Some(os) => os.clone(),
-        None if !installs(op) => String::new(),
-        None => {
-            let text = "No guest OS or OS image specified; use --image, --cdrom, --os-type or --no-install";
-            return Err(wrong_input(text).into());
-        }
-    };
-    // An imported instance may keep a blacklisted OS.
-    if op.mode == CreateMode::Create && state.os_settings(&os).any(|settings| settings.blacklisted) {
-        return Err(wrong_state(format!(
-            "OS '{os}' is blacklisted for new instances; allow it with 'cardume os modify --blacklisted=no'"
-        ))
-        .at("os_type")
-        .into());
-    }
     if op.name_check {
         // Unlike OS scripts, a guest from an image or an installer does not take its address from DNS.
         let has_cdrom = hvparams.get(model::hv_key!(cdrom_image_path)).is_some_and(|path| path.as_text() != Some(""));
@@ -171,7 +161,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         mtime: Timestamp(0),
         serial_no: 0,
         tags: op.tags.clone(),
-        notes: notes::checked(op.notes.as_deref().unwrap_or_default())?,
+        notes,
     };
     crate::ops::disk::state_disks::add_missing(ctx, &state, &mut instance)?;
     let away = deferred::away(ctx, &instance.secondaries).await?;
@@ -191,6 +181,8 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         }
     })?;
     crate::ops::project::joining::check(ctx, &state, op, &instance)?;
+    let private = private::setting(&op.osparams_private);
+    private::check(&state, &OsScope::Instance(instance.id), &instance.osparams, &private)?;
     addresses::check(ctx, &state, &mut instance, &[], op.ip_check).await?;
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
@@ -205,8 +197,6 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     if !op.ignore_ipolicy {
         policy::check(&state, None, &instance)?;
     }
-    let private = private::setting(&op.osparams_private);
-    private::check(&state, &OsScope::Instance(instance.id), &instance.osparams, &private)?;
     let spec = Box::new(spec(&state, &instance, &Params::new(), &Params::new()));
     for node in deferred::nodes_with_storage(&instance) {
         // The scripts run on the primary node alone.
@@ -219,6 +209,20 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
     }
     deferred::warn(ctx, &instance).await?;
     Ok(instance)
+}
+
+fn checked_os(state: &State, op: &InstanceCreate) -> Result<String, Failure> {
+    if op.os_type.is_none() && installs(op) {
+        return Err(wrong_input("No guest OS or OS image specified; use --image, --cdrom, --os-type or --no-install"));
+    }
+    let os = op.os_type.clone().unwrap_or_default();
+    // An imported instance may keep a blacklisted OS.
+    if op.mode == CreateMode::Create && state.os_settings(&os).any(|settings| settings.blacklisted) {
+        let text =
+            format!("OS '{os}' is blacklisted for new instances; allow it with 'cardume os modify --blacklisted=no'");
+        return Err(wrong_state(text).at("os_type"));
+    }
+    Ok(os)
 }
 
 /// Returns the pool of each requested disk, before the nodes are known.
@@ -406,15 +410,24 @@ pub fn template(state: &State, op: &InstanceCreate) -> DiskTemplate {
     op.disk_template.or(default).unwrap_or(DiskTemplate::File)
 }
 
-fn check_disk_count(template: DiskTemplate, count: usize) -> Result<(), Failure> {
-    match (template.has_disks(), count) {
-        (false, 1..) => Err(wrong_input("Instance is diskless, but disks were given")),
-        (true, 0) => Err(wrong_input("No disk information specified")),
-        _ if count > MAX_DISKS => {
-            Err(wrong_input(format!("Too many disks ({count}): an instance can have at most {MAX_DISKS}")))
+fn check_disks(op: &InstanceCreate, template: DiskTemplate) -> Result<(), Failure> {
+    let why = match (template.has_disks(), op.disks.len()) {
+        (false, 1..) => "Instance is diskless, but disks were given".to_owned(),
+        (true, 0) => "No disk information specified".to_owned(),
+        (_, count) if count > MAX_DISKS => {
+            format!("Too many disks ({count}): an instance can have at most {MAX_DISKS}")
         }
-        _ => Ok(()),
-    }
+        // An adopted volume is measured later.
+        _ => match op.disks.iter().position(|disk| disk.size == 0 && disk.adopt.is_none()) {
+            Some(index) => return Err(empty_disk(index)),
+            None => return Ok(()),
+        },
+    };
+    Err(wrong_input(why).at("disks"))
+}
+
+fn empty_disk(index: usize) -> Failure {
+    wrong_input(format!("Invalid size of disk {index}: the minimum is 1 MiB")).at(format!("disks/{index}/size"))
 }
 
 fn plan_disks(
@@ -425,16 +438,12 @@ fn plan_disks(
     primary: NodeId,
     secondaries: &[NodeId],
 ) -> Result<Vec<Disk>, Failure> {
-    check_disk_count(template, op.disks.len())?;
     let nodes: Vec<NodeId> = std::iter::once(primary).chain(secondaries.iter().copied()).collect();
-    let mut disks = Vec::new();
-    for (index, disk) in op.disks.iter().enumerate() {
-        if disk.size == 0 {
-            return Err(wrong_input(format!("Invalid size of disk {index}: the minimum is 1 MiB")));
-        }
-        disks.push(new_disk(ctx, state, template, &nodes, disk)?);
-    }
-    Ok(disks)
+    let plan = |(index, disk): (usize, &DiskRequest)| match disk.size {
+        0 => Err(empty_disk(index)),
+        _ => new_disk(ctx, state, template, &nodes, disk),
+    };
+    op.disks.iter().enumerate().map(plan).collect()
 }
 
 /// Builds a new disk on these nodes. Call it inside a step.
