@@ -42,7 +42,7 @@ pub fn plan(
     document: &Settings,
     mut check: impl FnMut(&State, &Change, &Operation) -> Result<(), Failure>,
 ) -> Planned {
-    let (Plan { changes, mut faults, mut warnings }, renamed) = compare_after_renames(state, caller, document);
+    let (Plan { changes, mut faults, warnings }, renamed) = compare_after_renames(state, caller, document);
     let mut present = BTreeMap::from_iter(KINDS.iter().map(|kind| (kind.name, kind.objects(&renamed))));
     let mut known = BTreeMap::from_iter(KINDS.iter().map(|kind| {
         let in_document = document.get(kind.name).into_iter().flat_map(members).map(|(name, _)| name);
@@ -69,13 +69,8 @@ pub fn plan(
         match outcome {
             Ok((references, effects, operations)) => {
                 (change.references, change.effects) = (references, effects);
-                match operations.iter().try_for_each(|operation| check(&renamed, &change, operation)) {
-                    Ok(()) => {}
-                    // Without `--prune`, the file can be applied.
-                    Err(failure) if change.action == Action::Remove => {
-                        warnings.push(format!("--prune can't {}: {}", text::title(&change), failure.text));
-                    }
-                    Err(failure) => faults.push(within(kind, &change.name, located(kind, &change, failure))),
+                if let Err(failure) = operations.iter().try_for_each(|operation| check(&renamed, &change, operation)) {
+                    faults.push(within(kind, &change.name, located(kind, &change, failure)));
                 }
             }
             Err(fault) => faults.push(within(kind, &change.name, fault)),
@@ -181,8 +176,10 @@ fn rename(kind: &Kind, given: &BTreeMap<&str, &Value>, state: &mut State, plan: 
 /// Blames an operation's refusal on the key of its parameter, or else on the only key that changes.
 fn located(kind: &Kind, change: &Change, failure: Failure) -> Fault {
     let is_key = |place: &&str| kind.keys().iter().any(|key| place.split('/').next() == Some(key.name.as_str()));
-    // An opcode adds to a list that a file has as a whole.
-    let named = failure.cause.parameter.as_deref().map(|place| place.trim_start_matches("add_")).filter(is_key);
+    // An opcode adds to a list that a file has as a whole, and a request nests the keys of a backup target.
+    let parameter = failure.cause.parameter.as_deref();
+    let named =
+        parameter.map(|place| place.trim_start_matches("add_").trim_start_matches("repository/")).filter(is_key);
     let only = change.after.keys().next().filter(|_| change.action == Action::Modify && change.after.len() == 1);
     fault(named.or(only.map(String::as_str)).unwrap_or_default(), failure.text)
 }

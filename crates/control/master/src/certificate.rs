@@ -33,10 +33,7 @@ pub(crate) async fn set(term: &Arc<MasterTerm>, mut settings: AcmeSettings, user
     if let Some(old) = &old {
         keep_secrets(member, &old.settings, &mut settings)?;
     }
-    client(&settings).await.map_err(|why| {
-        let text = format!("The settings are refused: {}. Nothing was changed", why.text);
-        Failure { cause: why.cause, ..Failure::refused(ErrorCode::WrongInput, text) }
-    })?;
+    check(&settings).await?;
     // Also what looks encrypted already, so that nobody can have another secret decrypted and used.
     for secret in settings.secrets_mut() {
         *secret = member.encrypt(secret)?;
@@ -51,6 +48,23 @@ pub(crate) async fn set(term: &Arc<MasterTerm>, mut settings: AcmeSettings, user
         [_, Applied::Job(id)] => Ok(*id),
         _ => Err(Failure::failed("the job was queued, but got no number; see 'cardume job list'")),
     }
+}
+
+/// Returns the command for a plan's settings, whose secrets are not known yet.
+pub(crate) async fn rehearse(mut settings: Box<AcmeSettings>) -> Result<Command, Failure> {
+    for secret in settings.secrets_mut() {
+        // A key is in Base64.
+        "AAAA".clone_into(secret);
+    }
+    check(&settings).await?;
+    Ok(Command::Acme(AcmeChange::Set { settings, revision: Uuid::new_v4() }))
+}
+
+async fn check(settings: &AcmeSettings) -> Result<(), Failure> {
+    client(settings).await.map(drop).map_err(|why| {
+        let text = format!("The settings are refused: {}. Nothing was changed", why.text);
+        Failure { cause: why.cause, ..Failure::refused(ErrorCode::WrongInput, text) }
+    })
 }
 
 pub(crate) async fn remove(term: &Arc<MasterTerm>, user: &str) -> Result<(), Failure> {

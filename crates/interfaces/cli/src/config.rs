@@ -113,8 +113,12 @@ impl FileArgs {
     }
 
     /// Returns the plan for a file, or all of its faults as one error.
-    async fn plan(&self, session: &Session, file: &File) -> Result<Plan, Error> {
-        let faults = match session.client.ask(PlanConfig { document: file.document.clone() }).await.map_err(Error::from)
+    async fn plan(&self, session: &Session, file: &File, prune: Option<bool>) -> Result<Plan, Error> {
+        let faults = match session
+            .client
+            .ask(PlanConfig { document: file.document.clone(), prune })
+            .await
+            .map_err(Error::from)
         {
             Ok(plan) if plan.faults.is_empty() => return Ok(plan),
             Ok(plan) => plan.faults,
@@ -164,7 +168,7 @@ fn allow_option(effects: &BTreeSet<Effect>) -> Option<String> {
 
 async fn diff(session: &mut Session, args: &FileArgs) -> Result<u8, Error> {
     let file = args.read(session)?;
-    let plan = args.plan(session, &file).await?;
+    let plan = args.plan(session, &file, None).await?;
     if args.json {
         session.json(&json!({"changes": plan.changes, "warnings": plan.warnings}))?;
     } else if plan.changes.is_empty() {
@@ -179,7 +183,7 @@ async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
     let (source, allow) = (&args.file, BTreeSet::from_iter(args.allow.iter().copied()));
     let is_wanted = |change: &Change| args.prune || change.action != Action::Remove;
     let file = source.read(session)?;
-    let plan = source.plan(session, &file).await?;
+    let plan = source.plan(session, &file, Some(args.prune)).await?;
     if !source.json {
         show(session, &plan)?;
     }
@@ -193,7 +197,7 @@ async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
         let lines = changes.iter().map(text::title).chain(plan.warnings.iter().cloned());
         let unseen = String::from_iter(lines.filter(|_| source.json).map(|line| line + "\n"));
         confirm(session, false, &format!("{unseen}Make {} change(s)?", changes.len()), "--force")?;
-        if source.plan(session, &file).await?.changes != plan.changes {
+        if source.plan(session, &file, Some(args.prune)).await?.changes != plan.changes {
             return Err(Error::message(
                 "Nothing was changed, because the cluster has changed since this plan. Run the command again",
             ));
@@ -224,7 +228,7 @@ async fn apply(session: &mut Session, args: &ApplyArgs) -> Result<u8, Error> {
         }
     }
     if !changes.is_empty() {
-        let left = Vec::from_iter(source.plan(session, &file).await?.changes.into_iter().filter(is_wanted));
+        let left = Vec::from_iter(source.plan(session, &file, None).await?.changes.into_iter().filter(is_wanted));
         if !left.is_empty() {
             let lines =
                 left.iter().map(|change| format!("\n{}: {}", text::title(change), text::details(change).join("; ")));

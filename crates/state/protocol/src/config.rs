@@ -16,6 +16,9 @@ pub type Settings = Map<String, Value>;
 pub struct PlanConfig {
     /// The content of a configuration file. `GET /2/config/schema` describes it.
     pub document: Settings,
+    /// Whether the removals will be made. If this is not given, a removal that would be refused is only a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prune: Option<bool>,
 }
 
 /// Parameters of the execution of one change.

@@ -75,7 +75,7 @@ fn the_export_of_a_thousand_instances_can_be_sent_back() {
     }
     let document = configuration::export(&state, "root");
     assert_eq!(configuration::plan(&state, "root", NOW, &document, |_, _, _| Ok(())).plan, Plan::default());
-    let request = protocol::wire::Request::from(protocol::config::PlanConfig { document });
+    let request = protocol::wire::Request::from(protocol::config::PlanConfig { document, prune: None });
     let body = serde_json::to_vec(&request).unwrap();
     assert!(request.check_limits().is_ok() && model::limits::check_json(&body).is_ok());
     assert!(model::limits::REQUEST_SIZE.check(body.len()).is_ok());

@@ -48,6 +48,7 @@ mod networks;
 mod operations;
 mod os_image;
 mod placement;
+mod plans;
 mod policies;
 mod pools;
 mod projects;

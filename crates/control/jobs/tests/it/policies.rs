@@ -11,7 +11,7 @@ use crate::disks::{created_mirrored, grow, replace};
 use crate::lab::Lab;
 use crate::operations::*;
 
-fn policy(change: Value) -> Opcode {
+pub fn policy(change: Value) -> Opcode {
     Opcode::ClusterSetParams(serde_json::from_value(json!({ "ipolicy": change })).unwrap())
 }
 

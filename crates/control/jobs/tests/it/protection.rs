@@ -204,9 +204,7 @@ fn a_restore_and_a_promotion_warn_of_the_memory_that_they_take() {
 fn the_plan_of_a_file_says_what_it_costs_and_has_the_faults_that_need_no_node() {
     let lab = lab();
     let term = lab.become_master(1);
-    let plan = |document: serde_json::Value| {
-        jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap(), &|_, _| None)
-    };
+    let plan = |document: serde_json::Value| crate::plans::plan(&lab, &term, &document, None);
     let (up, memory) = (json!({"state": "up"}), "if node01 fails, node02 needs");
     let new = |state: &str| {
         let nodes = json!({"disk_template": "drbd", "disks": [{"size": 128}], "pnode": "node01", "snode": "node02"});
@@ -275,20 +273,9 @@ fn a_plan_has_the_refusals_of_its_operations_after_its_earlier_changes() {
         (json!({"projects": {"a": {"members": ["ana"]}}}), "projects.a.members"),
     ] {
         let before = lab.state();
-        let plan =
-            jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap(), &|_, _| None);
+        let plan = crate::plans::plan(&lab, &term, &document, None);
         let found = Vec::from_iter(plan.faults.iter().map(|fault| fault.path.join(".")));
         assert_eq!(found.join(" "), keys, "{document}: {:?}", plan.faults);
         assert!(lab.state() == before && lab.take_journal().is_empty(), "{document}");
     }
-}
-
-#[test]
-fn a_plan_warns_of_a_removal_that_would_be_refused() {
-    let lab = Lab::after(crate::services::set_up);
-    lab.run_to_success(crate::services::instance("web", json!({"network": "a"})));
-    let (term, document) = (lab.become_master(1), json!({"complete": ["networks"]}));
-    let plan = jobs::ops::config_plan(&lab.state(), &term.world(), "root", document.as_object().unwrap(), &|_, _| None);
-    assert!(plan.faults.is_empty() && plan.warnings.len() == 1, "{plan:?}");
-    assert!(plan.warnings[0].starts_with("--prune can't remove network 'a': "), "{plan:?}");
 }

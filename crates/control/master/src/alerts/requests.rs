@@ -22,6 +22,9 @@ pub const TEST_PATH: &str = "/test-alert";
 /// Timeout for another server to send a test message.
 const TEST_TIMEOUT: Duration = alerts::DELIVERY_TIMEOUT.saturating_add(Duration::from_secs(3));
 
+/// Valid as a password, and as the URL for every format. Nothing is sent there.
+const STAND_IN_SECRET: &str = "https://secret.invalid/sendMessage?chat_id=0";
+
 fn wrong_input(text: impl std::fmt::Display) -> Failure {
     Failure::refused(ErrorCode::WrongInput, format!("{text}. Nothing was changed"))
 }
@@ -51,9 +54,7 @@ pub(crate) async fn modify(term: &Arc<MasterTerm>, request: ModifyAlertTarget, u
         return Err(edits::outdated(&name));
     }
     let mut old = stored.clone();
-    if old.kind() != channel.kind() {
-        return Err(wrong_input(format!("'{name}' is a {} target; add another target instead", old.kind())));
-    }
+    check_kind(&name, &old, &channel)?;
     if let (Channel::Mail(from), Channel::Mail(to)) = (&mut old, &*channel)
         && from.server != to.server
     {
@@ -70,6 +71,37 @@ pub(crate) async fn modify(term: &Arc<MasterTerm>, request: ModifyAlertTarget, u
     edits::commit(term, &name, commands, is_unchanged).await.map(drop)
 }
 
+/// Returns the command for a plan's new or changed target, whose secret is not known yet.
+pub(crate) async fn rehearse(
+    state: &State,
+    name: String,
+    mut channel: Box<Channel>,
+    user: &str,
+) -> Result<Command, Failure> {
+    let has_url = matches!(*channel, Channel::Webhook { .. } | Channel::Heartbeat { .. });
+    if let Some(secret) = channel.secret_mut() {
+        STAND_IN_SECRET.clone_into(secret);
+    }
+    if state.alerts.target_by_name(&name).is_some() {
+        let (target, old) = channel_of(state, &name, user)?;
+        check_kind(&name, &old, &channel)?;
+        let destination = destination(&channel, &format!("change alert target '{name}'")).await?;
+        return Ok(Command::Alerts(AlertChange::Modify { target, channel, destination }));
+    }
+    if !has_url {
+        check_permission(state, &channel, user)?;
+    }
+    let destination = destination(&channel, &format!("add alert target '{name}'")).await?;
+    Ok(Command::Alerts(AlertChange::Add { name, channel, destination }))
+}
+
+fn check_kind(name: &str, old: &Channel, new: &Channel) -> Result<(), Failure> {
+    if old.kind() != new.kind() {
+        return Err(wrong_input(format!("'{name}' is a {} target; add another target instead", old.kind())));
+    }
+    Ok(())
+}
+
 pub(crate) async fn silence(term: &Arc<MasterTerm>, request: SetSilence, user: &str) -> Result<(), Failure> {
     let SetSilence { scope, duration_s } = request;
     check_silence(&*confirmed_state(&term.member).await?, &scope, duration_s)?;
@@ -81,10 +113,15 @@ fn without_secret(mut channel: Channel) -> Channel {
     channel
 }
 
+/// Checks a channel without contacting its server, and returns its destination.
+async fn destination(channel: &Channel, purpose: &str) -> Result<String, Failure> {
+    let invalid = |why: Failure| Failure { cause: why.cause, ..wrong_input(format!("Cannot {purpose}: {}", why.text)) };
+    Ok(super::open(channel).await.map_err(invalid)?.destination())
+}
+
 /// Checks a channel, encrypts its secret, and returns its destination.
 async fn prepare(member: &Member, channel: &mut Channel, purpose: &str) -> Result<String, Failure> {
-    let invalid = |why: Failure| Failure { cause: why.cause, ..wrong_input(format!("Cannot {purpose}: {}", why.text)) };
-    let destination = super::open(channel).await.map_err(invalid)?.destination();
+    let destination = destination(channel, purpose).await?;
     // Also what looks encrypted already, so that no user can have another secret decrypted and sent.
     if let Some(secret) = channel.secret_mut() {
         *secret = member.encrypt_for(Readers::Servers, secret)?;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use model::Command;
-use model::backup::{BackupChange, Condition, Doubt, Protection};
+use model::backup::{BackupChange, Condition, Doubt, Protection, ProtectionChange};
 use model::snapshot::SnapshotChange;
+use model::{Command, State};
 use protocol::agent::calls;
 use protocol::backups::{
     AddBackupTarget, AddedTarget, BackupEntry, BackupHistory, ModifyBackupTarget, ProtectBackups, UnprotectBackups,
@@ -50,24 +50,45 @@ pub(crate) async fn history(term: &Arc<MasterTerm>, request: BackupHistory) -> R
     Ok(backups)
 }
 
-pub(crate) async fn add_target(
-    term: &Arc<MasterTerm>,
-    request: AddBackupTarget,
+/// Completes the repository of a new target, and returns the change that protects it.
+fn prepare_addition(
+    state: &State,
+    request: &mut AddBackupTarget,
     user: &str,
-) -> Result<AddedTarget, Failure> {
-    let AddBackupTarget { name, mut repository, no_replace, access, min_age_s } = request;
-    let state = confirmed_state(&term.member).await?;
-    if no_replace && state.backup_target(&name).is_ok() {
-        return Err(model::Rejection::Exists { kind: "Backup target".into(), name }.into());
+) -> Result<Option<ProtectionChange>, Failure> {
+    let AddBackupTarget { name, repository, no_replace, access, min_age_s } = request;
+    if *no_replace && state.backup_target(name).is_ok() {
+        return Err(model::Rejection::Exists { kind: "Backup target".into(), name: name.clone() }.into());
     }
-    protection::check_replacement(&state, &name, user)?;
+    protection::check_replacement(state, name, user)?;
     if !repository.access.is_full() {
         return Err(wrong_input("'access' belongs beside 'repository', not in it").at("repository/access"));
     }
-    let settings = protection::settings(access, min_age_s)?;
+    let settings = protection::settings(*access, *min_age_s)?;
     repository.access = access.unwrap_or_default();
-    let old_limit = state.backup_target(&name).ok().and_then(|old| old.repository.bandwidth_mbit);
+    let old_limit = state.backup_target(name).ok().and_then(|old| old.repository.bandwidth_mbit);
     repository.bandwidth_mbit = repository.bandwidth_mbit.or(old_limit);
+    Ok(settings)
+}
+
+/// Returns the commands that a plan's new target would commit.
+pub(crate) fn rehearse_addition(
+    state: &State,
+    mut request: AddBackupTarget,
+    user: &str,
+) -> Result<Vec<Command>, Failure> {
+    let settings = prepare_addition(state, &mut request, user)?;
+    Ok(protection::add_target(targets::rehearse(state, &request.name, request.repository)?, settings, user))
+}
+
+pub(crate) async fn add_target(
+    term: &Arc<MasterTerm>,
+    mut request: AddBackupTarget,
+    user: &str,
+) -> Result<AddedTarget, Failure> {
+    let state = confirmed_state(&term.member).await?;
+    let settings = prepare_addition(&state, &mut request, user)?;
+    let AddBackupTarget { name, repository, .. } = request;
     let (change, added) = in_time(&name, targets::check(term, &state, &name, repository, user)).await?;
     let mut adopted = None;
     // A new repository has nothing to wait for. If this fails, it is adopted later like any other.
@@ -88,8 +109,13 @@ pub(crate) async fn modify_target(
     request: ModifyBackupTarget,
     user: &str,
 ) -> Result<Protection, Failure> {
+    let (state, name) = (confirmed_state(&term.member).await?, request.name.clone());
+    term.submit_all_for_client(modification(&state, request, user)?).await?;
+    Ok(term.member.state().backup_protection(&name)?)
+}
+
+pub(crate) fn modification(state: &State, request: ModifyBackupTarget, user: &str) -> Result<Vec<Command>, Failure> {
     let ModifyBackupTarget { name, access, min_age_s, bandwidth_mbit } = request;
-    let state = confirmed_state(&term.member).await?;
     let target = state.backup_target(&name)?;
     let settings = protection::settings(access, min_age_s)?;
     let mut commands = Vec::from_iter(settings.map(|change| protection::command(&target.repository_id, change, user)));
@@ -98,16 +124,20 @@ pub(crate) async fn modify_target(
     if commands.is_empty() {
         return Err(wrong_input("Give the access, the minimum age or the bandwidth limit"));
     }
-    term.submit_all_for_client(commands).await?;
-    Ok(term.member.state().backup_protection(&name)?)
+    Ok(commands)
+}
+
+pub(crate) fn removal(state: &State, name: &str, user: &str) -> Result<Command, Failure> {
+    protection::check_replacement(state, name, user)?;
+    targets::check_no_restore(state, name)?;
+    Ok(Command::Backups(BackupChange::RemoveTarget { name: name.to_owned() }))
 }
 
 pub(crate) async fn remove_target(term: &Arc<MasterTerm>, name: String, user: &str) -> Result<(), Failure> {
     let state = confirmed_state(&term.member).await?;
-    protection::check_replacement(&state, &name, user)?;
-    targets::check_no_restore(&state, &name)?;
+    let removal = removal(&state, &name, user)?;
     let tracker = state.backup_target(&name)?.id.to_string();
-    crate::edits::make(term, |_| Ok(Command::Backups(BackupChange::RemoveTarget { name }))).await?;
+    crate::edits::make(term, |_| Ok(removal)).await?;
     let untrack = Command::Snapshot(SnapshotChange::RemoveBaseline { name: tracker, instance: None });
     term.submit_for_client(untrack).await.map(drop)
 }

@@ -64,6 +64,13 @@ pub(crate) async fn set_location(
     Ok(added)
 }
 
+/// Returns the command that a plan's move of a target would commit.
+pub(crate) fn rehearse_location(state: &State, request: SetTargetLocation, user: &str) -> Result<Command, Failure> {
+    require_root_rights(user)?;
+    let repository = moved(state.backup_target(&request.name)?.repository.clone(), request.location);
+    targets::rehearse(state, &request.name, Box::new(repository)).map(Command::Backups)
+}
+
 pub(crate) async fn check_key(term: &Arc<MasterTerm>, request: CheckTargetKey, user: &str) -> Result<(), Failure> {
     let CheckTargetKey { name, key } = request;
     let state = state_for_root(term, user).await?;

@@ -18,16 +18,15 @@ use crate::term::MasterTerm;
 const SHARING_RULE: &str = "A directory must be one shared file system, such as NFS, that is mounted at the same path on \
     every server; a directory on one server needs --node";
 
-/// Has every server open the repository, which the first one creates if necessary. Returns the change that adds it.
-pub(super) async fn check(
-    term: &MasterTerm,
+/// Makes the checks that need no server. Returns the servers that have to open the repository, and the names of those
+/// that can't be asked.
+fn check_request(
     state: &State,
     name: &str,
-    mut repository: Box<Repository>,
-    user: &str,
-) -> Result<(BackupChange, AddedTarget), Failure> {
+    repository: &mut Repository,
+) -> Result<(Vec<NodeId>, Vec<String>), Failure> {
     model::user::check_name("target", name).because(ErrorReason::InvalidName).at("name")?;
-    check_form(&repository)?;
+    check_form(repository)?;
     if let Location::Share(_) = repository.location {
         state.require(model::Level::DRIVES, "A share as a backup target")?;
     }
@@ -47,6 +46,34 @@ pub(super) async fn check(
         }
         unchecked.clear();
     }
+    Ok((nodes, unchecked))
+}
+
+/// Like [`check`] for a plan, in which the secrets and the repository's ID are not known yet.
+pub(super) fn rehearse(state: &State, name: &str, mut repository: Box<Repository>) -> Result<BackupChange, Failure> {
+    for secret in repository.secrets_mut() {
+        "secret".clone_into(secret);
+    }
+    if let Location::Sftp(server) = &mut repository.location {
+        // It is valid as a key and as a password.
+        "PRIVATE KEY-----".clone_into(&mut server.login.secret_mut().0);
+    }
+    check_request(state, name, &mut repository)?;
+    let id = Uuid::new_v4();
+    let repository_id = state.backup_target(name).map_or_else(|_| id.to_string(), |old| old.repository_id.clone());
+    Ok(BackupChange::AddTarget { name: name.to_owned(), id, repository, repository_id, trusted: true })
+}
+
+/// Has every server open the repository, which the first one creates if necessary. Returns the change that adds it.
+pub(super) async fn check(
+    term: &MasterTerm,
+    state: &State,
+    name: &str,
+    mut repository: Box<Repository>,
+    user: &str,
+) -> Result<(BackupChange, AddedTarget), Failure> {
+    let (nodes, unchecked) = check_request(state, name, &mut repository)?;
+    let old = state.backup_target(name).ok();
     let Some((first, others)) = nodes.split_first() else { return Err(wrong_input("No server is up")) };
     let trusted = has_root_rights(user) || state.allowed_paths.is_unrestricted();
     if !trusted {

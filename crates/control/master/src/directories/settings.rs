@@ -58,6 +58,19 @@ pub(crate) async fn set(term: &Arc<MasterTerm>, request: SetDirectory, by: &str)
     commit(term, &name, change, by, |now| now.accounts.directories.get(&name) == stored).await
 }
 
+/// Returns the command for a plan's new or changed directory. A reference is as valid a password as its secret.
+pub(crate) fn rehearse(state: &State, request: SetDirectory, by: &str) -> Result<Command, Failure> {
+    let name = request.name.clone();
+    let stored = state.accounts.directories.get(&name);
+    let old = stored.map(|old| Directory { secret: Secret::new("kept".into()), ..old.clone() });
+    let new = Box::new(merged(old, request)?);
+    Ok(command(&name, if stored.is_some() { DirectoryChange::Modify(new) } else { DirectoryChange::Add(new) }, by))
+}
+
+pub(crate) fn command(name: &str, change: DirectoryChange, by: &str) -> Command {
+    Command::ChangeDirectory { directory: name.to_owned(), change, by: by.to_owned() }
+}
+
 pub(crate) async fn remove(term: &Arc<MasterTerm>, name: String, by: &str) -> Result<(), Failure> {
     require_root_rights(by)?;
     commit(term, &name, DirectoryChange::Remove, by, |_| true).await
@@ -70,8 +83,7 @@ async fn commit(
     by: &str,
     is_unchanged: impl FnOnce(&State) -> bool,
 ) -> Result<(), Failure> {
-    let command = Command::ChangeDirectory { directory: name.to_owned(), change, by: by.to_owned() };
-    crate::edits::commit(term, name, vec![command], is_unchanged).await?;
+    crate::edits::commit(term, name, vec![command(name, change, by)], is_unchanged).await?;
     term.directories.forget(name);
     Ok(())
 }

@@ -8,23 +8,29 @@ use protocol::{ErrorCode, Failure};
 
 use super::MasterTerm;
 
+/// Refuses what is no fence agent, and options that would let one succeed while the machine still runs.
+pub(crate) fn check(name: &str, fence: Option<&Fence>) -> Result<(), Failure> {
+    if let Some(fence) = fence
+        && !fence.agent.starts_with('/')
+        && (!fence.agent.starts_with("fence_") || fence.agent.contains('/'))
+    {
+        let text = format!(
+            "'{}' is not a fence agent. Give a name that begins with 'fence_', or an absolute path",
+            fence.agent
+        );
+        return Err(Failure::refused(ErrorCode::WrongInput, text));
+    }
+    if let Some(reason) = fence.and_then(Fence::unsafe_option) {
+        let text = format!("This would not prove that node '{name}' is off: {reason}. Nothing was changed");
+        return Err(Failure::refused(ErrorCode::WrongInput, text));
+    }
+    Ok(())
+}
+
 impl MasterTerm {
-    /// Sets or removes a node's fence agent. Refuses options that would let it succeed while the machine still runs.
+    /// Sets or removes a node's fence agent.
     pub(crate) async fn set_fence(&self, name: &str, fence: Option<Fence>) -> Result<(), Failure> {
-        if let Some(fence) = &fence
-            && !fence.agent.starts_with('/')
-            && (!fence.agent.starts_with("fence_") || fence.agent.contains('/'))
-        {
-            let text = format!(
-                "'{}' is not a fence agent. Give a name that begins with 'fence_', or an absolute path",
-                fence.agent
-            );
-            return Err(Failure::refused(ErrorCode::WrongInput, text));
-        }
-        if let Some(reason) = fence.as_ref().and_then(Fence::unsafe_option) {
-            let text = format!("This would not prove that node '{name}' is off: {reason}. Nothing was changed");
-            return Err(Failure::refused(ErrorCode::WrongInput, text));
-        }
+        check(name, fence.as_ref())?;
         let state = self.member.state();
         let node = jobs::ops::find_node(&state, name)?;
         let mut command = Command::SetFence { node, fence };

@@ -13,7 +13,7 @@
 //! - The master IP is taken down before the role is handed over, and whenever the term ends.
 //! - Leases and takeovers run in their own tasks, so jobs and clients cannot delay them.
 
-mod fences;
+pub(crate) mod fences;
 mod master_ip;
 mod readmit;
 mod slow_log;
@@ -311,12 +311,7 @@ impl MasterTerm {
     ) -> Result<HaSettings, Failure> {
         let _committing = crate::edits::COMMITTING.lock().await;
         let old = self.member.state().ha_settings;
-        let exempt_after_s = match exempt {
-            Some(ExemptAfter::Seconds(seconds)) => Some(seconds),
-            Some(ExemptAfter::Never) => None,
-            None => old.exempt_after_s,
-        };
-        let new = HaSettings { grace_s: grace_s.unwrap_or(old.grace_s), exempt_after_s };
+        let new = changed_ha_settings(old, grace_s, exempt);
         if new != old {
             self.submit(vec![Command::SetHa(new)]).await?;
         }
@@ -571,4 +566,13 @@ fn wanted_voters(state: &State, status: &consensus::Status, master: NodeId) -> B
     let mut members = state.clone();
     members.nodes.retain(|id, _| status.members.contains_key(id));
     voters(&members, &status.voters, master)
+}
+
+pub(crate) fn changed_ha_settings(old: HaSettings, grace_s: Option<u32>, exempt: Option<ExemptAfter>) -> HaSettings {
+    let exempt_after_s = match exempt {
+        Some(ExemptAfter::Seconds(seconds)) => Some(seconds),
+        Some(ExemptAfter::Never) => None,
+        None => old.exempt_after_s,
+    };
+    HaSettings { grace_s: grace_s.unwrap_or(old.grace_s), exempt_after_s }
 }

@@ -43,15 +43,16 @@ pub async fn show(session: Session) -> Result<Response, Error> {
 pub async fn submit(session: Session, values: Values) -> Result<Page, Error> {
     session.require(UserRole::Admin)?;
     let source = values.get("text");
-    let (mut planned, mut outcome) = (plan(&session, source).await, html! {});
+    let prune = (!values.get("apply").is_empty()).then(|| !values.get("prune").is_empty());
+    let (mut planned, mut outcome) = (plan(&session, source, prune).await, html! {});
     if let Ok(Plan { changes, .. }) = &planned
-        && !values.get("apply").is_empty()
+        && prune.is_some()
     {
         outcome = match requests(changes, &values) {
             Ok(requests) => apply(&session, requests).await,
             Err(refusal) => html! { p.notice.bad role="alert" { (refusal) } },
         };
-        planned = plan(&session, source).await;
+        planned = plan(&session, source, None).await;
     }
     let result = match &planned {
         Ok(plan) if plan.changes.is_empty() => html! { p.notice.good { (t("The cluster agrees with the file.")) } },
@@ -62,9 +63,10 @@ pub async fn submit(session: Session, values: Values) -> Result<Page, Error> {
 }
 
 /// Returns the plan for a file, or its faults.
-async fn plan(session: &Session, source: &str) -> Result<Plan, Vec<String>> {
+async fn plan(session: &Session, source: &str, prune: Option<bool>) -> Result<Plan, Vec<String>> {
     let file = File::parse(source.trim_start_matches('\u{feff}')).map_err(|error| vec![error])?;
-    let faults = match session.api.send::<Plan>("POST", "/2/config/plan", &json!({"document": file.document})).await {
+    let request = json!({"document": file.document, "prune": prune});
+    let faults = match session.api.send::<Plan>("POST", "/2/config/plan", &request).await {
         Ok(plan) if plan.faults.is_empty() => return Ok(plan),
         Ok(plan) => plan.faults,
         Err(error) => {

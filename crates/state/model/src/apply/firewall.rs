@@ -31,7 +31,9 @@ impl State {
                     next.attached.entry(find(id)?.id).or_default().insert(name.clone());
                 }
             }
-            FirewallChange::RequireUnused(name) if next.sets.contains_key(name) => return Err(exists("Rule set", name)),
+            FirewallChange::RequireUnused(name) if next.sets.contains_key(name) => {
+                return Err(exists("Rule set", name));
+            }
             FirewallChange::RequireUnused(_) => {}
             FirewallChange::Remove(name) => {
                 next.sets.remove(name).ok_or_else(|| unknown("Rule set", name))?;

@@ -1,7 +1,7 @@
 //! Runs the operations of a plan in a [scratch world](Scratch), so that their own checks refuse a file before its first
 //! change.
 //!
-//! An operation stops where it needs a server, and the scratch state then lacks its effect. A refusal that may be due
+//! The servers there have room for everything. An operation stops where it needs more of one, and the scratch state then lacks its effect. A refusal that may be due
 //! to such a gap is dropped: each operation checks again when it runs, but a wrong refusal would bar a good file.
 
 use std::collections::BTreeSet;
@@ -10,21 +10,31 @@ use std::sync::Arc;
 use configuration::Operation;
 use futures::FutureExt as _;
 use model::capabilities::StorageKind;
-use model::{AdminState, Instance, Job, JobId, JobStatus, Op, State};
+use model::{AdminState, Command, ErrorReason, Instance, InstanceChange, Job, JobStatus, Op, Provision, State};
 use protocol::config::{Action, Change};
+use protocol::op::InstanceCreate;
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure, FailureExt, Opcode};
 use serde_json::{Value, json};
 
 use super::CommandsOf;
-use super::scratch::Scratch;
+use super::scratch::{JOB, Scratch};
 use crate::context::{Context, Halt};
+use crate::ops::common::mirrors;
 use crate::ops::instance::create;
-use crate::ops::{dry_run, protection};
+use crate::ops::{check_submitted, dry_run, protection, resolve_names};
 use crate::world::World;
 
-/// The job that holds the step records. No real job has this number.
-const JOB: JobId = JobId(u64::MAX);
+/// How far an opcode has got.
+#[derive(Default)]
+struct Attempt {
+    /// `None` if it has stopped before its end.
+    outcome: Option<Result<(), Failure>>,
+    /// Whether it has ended in checks that read no secret.
+    is_without_secrets: bool,
+    /// The instance that it has planned to create.
+    planned: Option<Instance>,
+}
 
 pub(super) struct Rehearsal<'a> {
     world: &'a dyn World,
@@ -33,9 +43,13 @@ pub(super) struct Rehearsal<'a> {
     scratch: Arc<Scratch>,
     /// The [words] in the names of the objects whose changes the scratch state lacks.
     unsettled: BTreeSet<String>,
-    /// The new instances, which the scratch state has without their disks and NICs.
+    /// The new instances whose checks have not ended, which the scratch state has without their disks and NICs.
     stand_ins: BTreeSet<String>,
     lacks_pool: bool,
+    /// Whether an address may have been given up that the scratch state still has in use.
+    lacks_nics: bool,
+    /// Whether the allocator has placed an instance, which the real one may put elsewhere.
+    has_allocated: bool,
 }
 
 impl<'a> Rehearsal<'a> {
@@ -49,6 +63,8 @@ impl<'a> Rehearsal<'a> {
             unsettled: BTreeSet::new(),
             stand_ins: BTreeSet::new(),
             lacks_pool: false,
+            lacks_nics: false,
+            has_allocated: false,
         }
     }
 
@@ -64,6 +80,7 @@ impl<'a> Rehearsal<'a> {
         if matches!(request, Request::HaSwitch { on: false }) {
             return protection::check_disarming(&self.scratch.state()).at("armed");
         }
+        request.check_limits()?;
         let commands = (self.commands_of)(&self.scratch.state(), request.clone());
         let apply = |commands| self.scratch.apply(commands).map_err(Failure::from);
         let refusal = match commands.map(|commands| commands.and_then(apply)) {
@@ -76,35 +93,65 @@ impl<'a> Rehearsal<'a> {
     }
 
     fn check_opcode(&mut self, change: &Change, opcode: &Opcode) -> Result<(), Failure> {
-        // Guests start after all other changes.
-        if matches!(opcode, Opcode::InstanceStartup(_))
-            || matches!(opcode, Opcode::InstanceSetParams(op) if self.stand_ins.contains(&op.instance_name))
-        {
+        if matches!(opcode, Opcode::InstanceSetParams(op) if self.stand_ins.contains(&op.instance_name)) {
             return Ok(());
         }
-        let refusal = match self.run(opcode) {
-            Some(Ok(())) => return Ok(()),
-            Some(Err(failure)) if !self.is_doubtful(change, opcode, &failure) => Err(failure),
-            Some(Err(_)) | None => Ok(()),
-        };
+        let mut attempt = self.attempt(change, opcode);
+        let mut refusal = self.refusal(change, opcode, &attempt);
+        if refusal.is_none()
+            && attempt.planned.is_none()
+            && let Some(blank) = without_images(opcode)
+        {
+            attempt = self.attempt(change, &blank);
+            refusal = self.refusal(change, &blank, &attempt);
+        }
+        self.has_allocated |= matches!(opcode, Opcode::InstanceCreate(op) if op.pnode.is_none());
         // Also after a refusal, so that one mistake is reported once.
-        if !self.assume(opcode) {
+        if !matches!(attempt.outcome, Some(Ok(()))) && !self.assume(opcode, attempt.planned) {
             self.unsettled.extend(words(&change.name));
         }
-        refusal
+        refusal.map_or(Ok(()), Err)
     }
 
-    /// Returns the outcome of an opcode, or `None` if it has stopped before that.
-    fn run(&self, opcode: &Opcode) -> Option<Result<(), Failure>> {
-        self.scratch.edit(|state| state.jobs.insert(JOB, self.job(opcode)));
+    fn attempt(&self, change: &Change, opcode: &Opcode) -> Attempt {
+        let opcode = match self.submitted(change, opcode) {
+            Ok(opcode) => opcode,
+            Err(failure) => return Attempt { outcome: Some(Err(failure)), ..Attempt::default() },
+        };
+        let asks_for_room = asks_for_room(&self.scratch.state(), &opcode);
+        self.scratch.set_asks_for_room(asks_for_room);
+        self.scratch.edit(|state| state.jobs.insert(JOB, self.job(&opcode)));
+        let is_creation = matches!(opcode, Opcode::InstanceCreate(_));
         let ctx = Context::new(self.scratch.clone(), JOB, 0, Arc::default(), Arc::default());
-        let outcome = dry_run::execute(ctx, opcode.clone()).now_or_never();
+        let outcome = dry_run::execute(ctx.clone(), opcode).now_or_never();
+        let outcome = match (self.scratch.take_gave_up(), outcome) {
+            (true, _) | (_, None | Some(Err(Halt::Interrupted))) => None,
+            (false, Some(Ok(_))) => Some(Ok(())),
+            (false, Some(Err(Halt::Failed(failure)))) => Some(Err(failure)),
+        };
+        let planned = if is_creation { create::planned(&ctx).ok().flatten() } else { None };
+        let is_without_secrets = self.scratch.is_checking_room();
         self.scratch.edit(|state| state.jobs.remove(&JOB));
-        match (self.scratch.take_gave_up(), outcome?) {
-            (true, _) | (_, Err(Halt::Interrupted)) => None,
-            (false, Ok(_)) => Some(Ok(())),
-            (false, Err(Halt::Failed(failure))) => Some(Err(failure)),
+        Attempt { outcome, is_without_secrets, planned }
+    }
+
+    /// Returns an opcode as the queue would have it.
+    fn submitted(&self, change: &Change, opcode: &Opcode) -> Result<Opcode, Failure> {
+        let (state, mut ops) = (self.scratch.state(), vec![opcode.clone()]);
+        // It reads the values of secrets.
+        if change.references.is_empty() {
+            check_submitted(&state, &ops)?;
         }
+        resolve_names(&state, &mut ops)?;
+        Ok(ops.swap_remove(0))
+    }
+
+    /// Returns why an attempt has failed, if the real operation is sure to fail too.
+    fn refusal(&self, change: &Change, opcode: &Opcode, attempt: &Attempt) -> Option<Failure> {
+        let failure = attempt.outcome.as_ref()?.as_ref().err()?;
+        let is_doubtful = !attempt.is_without_secrets && may_be_due_to_secret(change, opcode, failure)
+            || self.may_be_due_to_gap(change, opcode, failure);
+        (!is_doubtful).then(|| failure.clone())
     }
 
     /// It is not submitted, because a drained or full queue says nothing about the file.
@@ -137,19 +184,24 @@ impl<'a> Rehearsal<'a> {
         }
     }
 
-    /// Returns whether a refusal may be due to what the rehearsal lacks: an earlier change, or the value of a secret.
-    fn is_doubtful(&self, change: &Change, opcode: &Opcode, failure: &Failure) -> bool {
-        let input = json!(opcode);
-        let parameter = failure.cause.parameter.as_deref().and_then(|path| input.get(path.split('/').next()?));
-        let blamed = parameter.unwrap_or(&input).to_string();
-        if change.references.iter().any(|reference| blamed.contains(&json!(reference).to_string())) {
+    /// Returns whether a refusal may be due to an earlier change that the rehearsal lacks, or to its choice of nodes.
+    fn may_be_due_to_gap(&self, change: &Change, opcode: &Opcode, failure: &Failure) -> bool {
+        let parameter = failure.cause.parameter.as_deref().and_then(|path| path.split('/').next());
+        let is_of_address =
+            matches!(parameter, Some("nics" | "address")) || failure.code == Some(ErrorCode::ResourceNotUnique);
+        if self.lacks_nics && is_of_address {
             return true;
         }
-        // A creation also uses the default pool and the default image, which it does not name.
         if let Opcode::InstanceCreate(op) = opcode {
-            let template = create::plan::template(&self.scratch.state(), op);
+            let (state, has_gap) = (self.scratch.state(), !self.unsettled.is_empty());
+            let template = create::plan::template(&state, op);
+            let drivers = BTreeSet::from_iter(state.nodes.keys().map(|node| mirrors::in_kernel(&state, &[*node])));
+            // A creation also uses the default pool and the default image, which it does not name.
             if self.lacks_pool && (template.is_in_ceph() || template.is_stored_in(StorageKind::Volumes))
-                || !self.unsettled.is_empty() && failure.code == Some(ErrorCode::UnknownEntity)
+                || has_gap && failure.code == Some(ErrorCode::UnknownEntity)
+                || (has_gap || self.has_allocated) && failure.cause.reason == Some(ErrorReason::NoCapacity)
+                // Which storage a mirrored disk needs depends on its group's driver.
+                || op.pnode.is_none() && template.is_mirrored() && drivers.len() > 1 && parameter.is_none()
             {
                 return true;
             }
@@ -163,7 +215,7 @@ impl<'a> Rehearsal<'a> {
                 | Opcode::ServiceAdd(_)
                 | Opcode::ServiceSetParams(_)
         );
-        let named = words(&input.to_string());
+        let named = words(&json!(opcode).to_string());
         self.depends_on_gap(change, &named) || !suits_stand_ins && !named.is_disjoint(&self.stand_ins)
     }
 
@@ -174,7 +226,14 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Gives the scratch state the effect of an opcode that has not run to its end. Returns `false` if that is unknown.
-    fn assume(&mut self, opcode: &Opcode) -> bool {
+    fn assume(&mut self, opcode: &Opcode, planned: Option<Instance>) -> bool {
+        if let Some(new) = planned {
+            let change = Box::new(InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::default() });
+            let ready = Command::ModifyInstance { instance: new.id, change };
+            if self.scratch.apply(vec![Command::AddInstance(Box::new(new)), ready]).is_ok() {
+                return true;
+            }
+        }
         let state = self.scratch.state();
         let instance = match opcode {
             Opcode::InstanceCreate(op) if state.instance_by_name(&op.instance_name).is_none() => {
@@ -187,6 +246,20 @@ impl<'a> Rehearsal<'a> {
                 run: None,
                 ..old.clone()
             }),
+            Opcode::InstanceStartup(op) => {
+                state.instance_by_name(&op.instance_name).map(|old| Instance { want: AdminState::Up, ..old.clone() })
+            }
+            Opcode::InstanceRemove(op) => {
+                let Some(old) = state.instance_by_name(&op.instance_name) else { return false };
+                let (id, stopped) = (old.id, Instance { owner: None, run: None, ..old.clone() });
+                drop(state);
+                self.scratch.edit(|state| state.instances.insert(id, stopped));
+                return self.scratch.apply(vec![Command::RemoveInstance { instance: id }]).is_ok();
+            }
+            Opcode::InstanceSetParams(op) => {
+                self.lacks_nics |= !op.nics.is_empty();
+                None
+            }
             Opcode::PoolAdd(_) | Opcode::PoolSetParams(_) => {
                 self.lacks_pool = true;
                 None
@@ -202,6 +275,46 @@ impl<'a> Rehearsal<'a> {
         self.scratch.edit(|state| state.instances.insert(instance.id, instance));
         true
     }
+}
+
+/// Returns whether an opcode's checks ask a server only whether it has room and agrees, and not what runs there.
+fn asks_for_room(state: &State, opcode: &Opcode) -> bool {
+    // Otherwise the run may be a guest's, or one that only has the disks open.
+    let is_clear = |it: &Instance| it.run.is_none() || it.want == AdminState::Up && it.owner.is_some();
+    let is_known = |name: &str| state.instance_by_name(name).is_some_and(is_clear);
+    match opcode {
+        Opcode::InstanceCreate(_)
+        | Opcode::ClusterSetParams(_)
+        | Opcode::FirewallAdd(_)
+        | Opcode::FirewallSetParams(_) => true,
+        Opcode::InstanceSetParams(op) => is_known(&op.instance_name),
+        Opcode::InstanceGrowDisk(op) => is_known(&op.instance_name),
+        _ => false,
+    }
+}
+
+/// Returns a creation with blank disks in place of its images, which only a server can read.
+fn without_images(opcode: &Opcode) -> Option<Opcode> {
+    let Opcode::InstanceCreate(op) = opcode else { return None };
+    if op.images().is_empty() {
+        return None;
+    }
+    let mut blank = InstanceCreate { no_install: true, ..InstanceCreate::clone(op) };
+    for disk in &mut blank.disks {
+        if disk.image.take().is_some() && disk.size == 0 {
+            (disk.size, blank.ignore_ipolicy) = (1, true);
+        }
+    }
+    Some(Opcode::InstanceCreate(Box::new(blank)))
+}
+
+/// Returns whether a refusal may concern a reference that stands in for a secret.
+fn may_be_due_to_secret(change: &Change, opcode: &Opcode, failure: &Failure) -> bool {
+    let input = json!(opcode);
+    let parameter = failure.cause.parameter.as_deref();
+    let blamed = parameter.and_then(|path| input.pointer(&format!("/{path}")).or(input.get(path.split('/').next()?)));
+    let blamed = blamed.unwrap_or(&input).to_string();
+    change.references.iter().any(|reference| blamed.contains(&json!(reference).to_string()))
 }
 
 /// Splits a text so that a name in it has the same words as that name alone, also within a rule or a list.

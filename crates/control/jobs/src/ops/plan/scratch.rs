@@ -11,12 +11,21 @@ use async_trait::async_trait;
 use model::{Applied, Command, JobId, NodeId, Proposal, Rejection, Secret, State, Timestamp, Uuid};
 use parking_lot::Mutex;
 use protocol::Failure;
-use protocol::agent::{Call, CallError, Reply};
+use protocol::agent::{Call, CallError, Facts, Reply};
+use protocol::health::PoolSpace;
 
 use crate::world::{Authority, ProposeError, Quorum, World};
 
 /// That of a private network on Ethernet. The real one is measured when the network is added.
 const MTU: u16 = 1450;
+/// The free memory and space of each server, in MiB.
+const AMPLE_MIB: u64 = 1 << 32;
+const AMPLE_CPUS: u32 = 1 << 20;
+
+/// The job that holds the step records. No real job has this number.
+pub(super) const JOB: JobId = JobId(u64::MAX);
+/// Name of the step in which an operation makes its checks.
+const CHECK: &str = "check";
 
 pub(super) struct Scratch {
     state: Mutex<Arc<State>>,
@@ -25,6 +34,8 @@ pub(super) struct Scratch {
     last_uuid: Mutex<u128>,
     /// Set when an operation has needed a key, for which it can't be left waiting.
     gave_up: AtomicBool,
+    /// Whether the checks of the present operation ask a server only whether it has room and agrees.
+    asks_for_room: AtomicBool,
 }
 
 impl Scratch {
@@ -35,6 +46,7 @@ impl Scratch {
             quorum: world.quorum(),
             last_uuid: Mutex::new(world.new_uuid().as_u128()),
             gave_up: AtomicBool::new(false),
+            asks_for_room: AtomicBool::new(false),
         }
     }
 
@@ -53,6 +65,38 @@ impl Scratch {
     /// Returns whether an operation has needed a key since the last call. Its outcome then means nothing.
     pub fn take_gave_up(&self) -> bool {
         self.gave_up.swap(false, Ordering::Relaxed)
+    }
+
+    pub fn set_asks_for_room(&self, asks_for_room: bool) {
+        self.asks_for_room.store(asks_for_room, Ordering::Relaxed);
+    }
+
+    /// Returns whether such an operation is still in its checks. Its later steps need the truth about guests and secrets.
+    pub fn is_checking_room(&self) -> bool {
+        let is_checked = |op: &model::Op| op.steps.iter().any(|(name, step)| name == CHECK && step.done.is_some());
+        self.asks_for_room.load(Ordering::Relaxed)
+            && self.state().jobs.get(&JOB).is_some_and(|job| !job.ops.iter().any(is_checked))
+    }
+
+    /// Returns the report of a server that meets every need.
+    fn ample_facts(&self, node: NodeId) -> Facts {
+        let (state, space) = (self.state(), PoolSpace { total_mib: AMPLE_MIB, free_mib: AMPLE_MIB });
+        let pools = state.pools.values().map(|pool| {
+            (
+                pool.id,
+                if pool.excluded.contains(&node) { Err("it is excluded from the pool".into()) } else { Ok(space) },
+            )
+        });
+        Facts {
+            memory_free_mib: AMPLE_MIB,
+            disk_free_mib: AMPLE_MIB,
+            mirror_free_mib: AMPLE_MIB,
+            volumes_total_mib: AMPLE_MIB,
+            volumes_free_mib: AMPLE_MIB,
+            pools: pools.collect(),
+            cpus: AMPLE_CPUS,
+            ..Facts::default()
+        }
     }
 
     fn give_up(&self) -> Failure {
@@ -77,9 +121,13 @@ impl World for Scratch {
 
     /// A real node would judge by a configuration without the plan's earlier changes, so none is asked. Where a node
     /// could only object, it is taken to agree, and the operation reaches its later checks.
-    async fn call(&self, _: NodeId, call: Call, _: Option<JobId>, _: Duration) -> Result<Reply, CallError> {
+    async fn call(&self, node: NodeId, call: Call, _: Option<JobId>, _: Duration) -> Result<Reply, CallError> {
         match call {
-            Call::CheckInstance { .. } => Ok(Reply::Done),
+            Call::CheckInstance { .. } | Call::CheckPool(_) | Call::PreparePool(_) | Call::ReleasePool(_) => {
+                Ok(Reply::Done)
+            }
+            Call::Ping if self.is_checking_room() => Ok(Reply::Done),
+            Call::Facts { .. } if self.is_checking_room() => Ok(Reply::Facts(Box::new(self.ample_facts(node)))),
             Call::CheckNetwork { .. } => Ok(Reply::Mtu(MTU)),
             Call::ProbeAddresses { .. } => Ok(Reply::Holders(BTreeMap::new())),
             _ => pending().await,
@@ -118,8 +166,9 @@ impl World for Scratch {
         Err(self.give_up())
     }
 
-    fn reveal(&self, _secret: &Secret) -> Result<String, Failure> {
-        Err(self.give_up())
+    /// The checks only pass a value on to a server, so the reference will do.
+    fn reveal(&self, secret: &Secret) -> Result<String, Failure> {
+        if self.is_checking_room() { Ok(secret.0.clone()) } else { Err(self.give_up()) }
     }
 
     async fn new_key(&self) -> Result<Uuid, Failure> {

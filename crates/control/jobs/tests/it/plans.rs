@@ -1,0 +1,98 @@
+//! What the plan of a configuration file refuses before its first change.
+
+use protocol::config::{Plan, PlanConfig};
+use serde_json::{Value, json};
+
+use crate::lab::Lab;
+use crate::master::MasterTerm;
+use crate::services;
+use crate::states::opcode;
+
+pub fn plan(lab: &Lab, term: &MasterTerm, document: &Value, prune: Option<bool>) -> Plan {
+    let request = PlanConfig { document: document.as_object().unwrap().clone(), prune };
+    jobs::ops::config_plan(&lab.state(), &term.world(), "root", &request, &|_, _| None)
+}
+
+/// Returns a new instance that the allocator has to place.
+fn instance(mut settings: Value) -> Value {
+    let keys = settings.as_object_mut().unwrap();
+    keys.entry("disk_template").or_insert(json!("drbd"));
+    keys.entry("disks").or_insert(json!([{"size": 128}]));
+    settings
+}
+
+#[test]
+fn a_plan_makes_the_checks_that_follow_the_choice_of_nodes() {
+    let lab = Lab::after(services::set_up);
+    lab.run_to_success(opcode("OP_CLUSTER_SET_PARAMS", json!({"blacklisted_os": [["add", "old"]]})));
+    lab.run_to_success(crate::policies::policy(json!({"disk-templates": ["drbd"]})));
+    let term = lab.become_master(1);
+    let one = |settings: Value| json!({"instances": {"a": instance(settings)}});
+    let at = |ip: &str| instance(json!({"nics": [{"network": "a", "ip": ip}]}));
+    let image = json!([{"size": 128, "image": {"from": "file", "node": "node01", "path": "/srv/a.img"}}]);
+    let from_image = instance(json!({"disks": image, "nics": [{"network": "a", "ip": "10.9.0.7"}]}));
+    let private = |name: &str| {
+        one(json!({"os_type": "busybox+default", "osparams": {"key": "a"}, "osparams_private": {name: "env:A"}}))
+    };
+    let project = |limit: u64| {
+        let instances = json!({"a": instance(json!({"state": "up"})), "b": instance(json!({"state": "up"}))});
+        let class = json!({"networks": [], "max_running": limit, "instances": [{"name": "a"}, {"name": "b"}]});
+        json!({"instances": instances, "projects": {"class": class}})
+    };
+    let in_pool = |excluded: &str| {
+        let new = instance(json!({"pnode": "node01", "snode": "node02", "disks": [{"size": 128, "pool": "fast"}]}));
+        json!({"pools": {"fast": {"directory": "/srv/fast", "exclude": [excluded]}}, "instances": {"a": new}})
+    };
+    lab.take_journal();
+    for (document, refused) in [
+        (one(json!({})), None),
+        (one(json!({"no_install": false})), Some(("a", "No guest OS"))),
+        (one(json!({"os_type": "old"})), Some(("a", "blacklisted"))),
+        (one(json!({"disks": [{"size": 0}]})), Some(("a", "1 MiB"))),
+        (one(json!({"disk_template": "file"})), Some(("a", "violates policy"))),
+        (one(json!({"disk_template": "file", "pnode": "node01"})), Some(("a", "violates policy"))),
+        (json!({"instances": {"a": at("10.9.0.7"), "b": at("10.9.0.8")}}), None),
+        (json!({"instances": {"a": at("10.9.0.7"), "b": at("10.9.0.7")}}), Some(("b", "10.9.0.7"))),
+        (json!({"instances": {"a": from_image, "b": at("10.9.0.8")}}), None),
+        (json!({"instances": {"a": from_image, "b": at("10.9.0.7")}}), Some(("b", "10.9.0.7"))),
+        (private("other"), None),
+        (private("key"), Some(("a", "both public and private"))),
+        (project(2), None),
+        (project(1), Some(("b", "class"))),
+        (in_pool("node04"), None),
+        (in_pool("node02"), Some(("a", "fast"))),
+    ] {
+        let faults = plan(&lab, &term, &document, None).faults;
+        assert_eq!(faults.len(), usize::from(refused.is_some()), "{document}: {faults:?}");
+        if let Some((name, words)) = refused {
+            assert!(faults[0].path[1] == name && faults[0].text.contains(words), "{document}: {faults:?}");
+        }
+        assert!(lab.take_journal().is_empty(), "{document}");
+    }
+}
+
+#[test]
+fn a_removal_that_would_be_refused_is_a_fault_only_if_it_is_to_be_made() {
+    let lab = Lab::after(services::set_up);
+    lab.run_to_success(services::instance("web", json!({"network": "a"})));
+    let (term, document) = (lab.become_master(1), json!({"complete": ["networks"]}));
+    for (prune, counts) in [(None, (0, 1)), (Some(false), (0, 0)), (Some(true), (1, 0))] {
+        let Plan { faults, warnings, .. } = plan(&lab, &term, &document, prune);
+        assert_eq!((faults.len(), warnings.len()), counts, "{prune:?}: {faults:?} {warnings:?}");
+        let mut texts = faults.iter().map(|fault| &fault.text).chain(&warnings);
+        assert!(texts.all(|text| text.starts_with("--prune can't remove network 'a': ")));
+    }
+    let all = json!({"complete": ["networks", "instances", "services"]});
+    assert_eq!(plan(&lab, &term, &all, Some(true)).faults, []);
+}
+
+#[test]
+fn a_change_counts_on_a_removal_only_if_that_may_be_made() {
+    let lab = Lab::after(services::set_up);
+    let term = lab.become_master(1);
+    let service = json!({"address": "10.9.0.2:80", "backends": "web"});
+    let document = json!({"complete": ["services"], "services": {"new": service}});
+    for (prune, faults) in [(None, 0), (Some(true), 0), (Some(false), 1)] {
+        assert_eq!(plan(&lab, &term, &document, prune).faults.len(), faults, "{prune:?}");
+    }
+}
