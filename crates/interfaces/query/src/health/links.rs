@@ -258,7 +258,7 @@ fn note(found: &mut Findings<'_>, text: String) {
 }
 
 /// Returns the private networks in which a guest runs.
-pub fn used_private_networks(state: &model::State) -> impl Iterator<Item = &model::Network> {
+pub fn used_private_networks(state: &model::State) -> impl Iterator<Item = &model::network::Network> {
     let nics = state.instances.values().filter(|instance| instance.run.is_some()).flat_map(|instance| &instance.nics);
     let used = BTreeSet::from_iter(nics.filter_map(|nic| nic.network));
     used.into_iter().filter_map(move |id| state.networks.get(&id)).filter(|network| network.is_private())

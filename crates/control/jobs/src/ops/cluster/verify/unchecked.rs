@@ -28,7 +28,7 @@ pub(super) fn paths(state: &State) -> Vec<String> {
         paths.push(format!("it is unknown whether administrators reach VNC on TCP {ports} of the servers"));
     }
     let nics = state.instances.values().filter(|instance| instance.run.is_some()).flat_map(|instance| &instance.nics);
-    if nics.filter_map(|nic| state.networks.get(&nic.network?)).any(model::Network::is_private) {
+    if nics.filter_map(|nic| state.networks.get(&nic.network?)).any(model::network::Network::is_private) {
         let path = "guests in private networks reach the outside through NAT";
         paths.push(format!("it is unknown whether {path}; only the gateway's firewall rules are checked"));
     }
