@@ -147,7 +147,6 @@ pub fn of(
         | Opcode::InstanceClone(_)
         | Opcode::InstanceCloneMany(_)
         | Opcode::InstanceTestBoot(_)
-        | Opcode::InstanceCreate(_)
         | Opcode::InstanceDeactivateDisks(_)
         | Opcode::InstanceEvacuate(_)
         | Opcode::InstanceFailover(_)
