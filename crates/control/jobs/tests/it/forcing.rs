@@ -141,6 +141,35 @@ fn failover_from_a_dead_node_needs_no_force_when_in_sync() {
 }
 
 #[test]
+fn a_dead_nodes_replica_is_not_given_up_for_one_that_has_failed() {
+    for (primary, secondary) in [("node04", "node01"), ("node01", "node04")] {
+        let lab = Lab::new();
+        let (pnode, snode) = (Some(primary.into()), Some(secondary.into()));
+        let op = InstanceCreate { pnode, snode, start: false, ..mirrored("vm1") };
+        lab.run(Opcode::InstanceCreate(Box::new(op))).unwrap();
+        loses_power(&lab, 4);
+        declare_dead(&lab, by_lease());
+        let mirror = || lab.instance("vm1").unwrap().disks[0].mirror.clone().unwrap();
+        let (failed, _) = mirror().replica_on(NodeId(1)).unwrap();
+        lab.change_machine(1, |machine| machine.mirrored.failed = [failed].into());
+
+        let op = |id: &str| serde_json::from_value::<Opcode>(json!({"OP_ID": id, "instance_name": "vm1"})).unwrap();
+        let refused = lab.run(op("OP_INSTANCE_VERIFY_DISKS")).unwrap_err();
+        assert!(refused.text.contains("Node 'node04' is down"), "{refused}");
+        let other = if primary == "node04" { failover("vm1") } else { op("OP_INSTANCE_ACTIVATE_DISKS") };
+        for op in [other, op("OP_INSTANCE_STARTUP")] {
+            let refused = lab.run(op).unwrap_err();
+            assert!(refused.text.contains("bring 'node04' back"), "{refused}");
+            assert_eq!(mirror().in_sync().len(), 2);
+        }
+
+        lab.change_machine(1, |machine| machine.mirrored.failed.clear());
+        lab.run(op("OP_INSTANCE_STARTUP")).unwrap();
+        assert_eq!((nodes_running(&lab, "vm1"), mirror().in_sync()), (vec![1], [failed].into()));
+    }
+}
+
+#[test]
 fn manual_mode_refusal_names_the_forced_failover() {
     for (is_offline, how) in [(true, "is marked offline"), (false, "was declared dead")] {
         let lab = Lab::after(set_up);

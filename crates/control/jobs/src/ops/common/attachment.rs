@@ -13,6 +13,7 @@ use protocol::Failure;
 use protocol::agent::Call;
 use protocol::agent::calls;
 
+use super::absent_members;
 use super::spec::disks;
 use crate::context::{Context, Halt};
 use crate::ops::instance::{current_run, find_id, is_running};
@@ -22,6 +23,9 @@ use crate::ops::wrong_state;
 /// Makes an instance's primary node the owner of its mirrored disks, in the step named `step`.
 pub async fn own(ctx: &Context, step: &str, id: InstanceId) -> Result<RunId, Halt> {
     let node = find_id(&ctx.state(), id)?.primary;
+    if !ctx.is_done(step) {
+        absent_members::check_dispensable(ctx, id, node).await?;
+    }
     await_access(ctx, id, node).await;
     let applied = ctx.commit(step, vec![Command::Own { instance: id, node }]).await?;
     match applied[..] {

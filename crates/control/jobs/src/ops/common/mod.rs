@@ -1,5 +1,6 @@
 //! Helpers that operations on several kinds of object share. None of them implements an opcode.
 
+pub mod absent_members;
 pub mod attachment;
 pub mod copy;
 pub mod damage;

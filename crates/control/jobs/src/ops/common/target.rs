@@ -11,7 +11,7 @@ use protocol::{ErrorCode, Failure};
 
 use super::fit::{self, Role};
 use super::spec::spec;
-use super::{policy, unlike};
+use super::{absent_members, policy, unlike};
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::instance::check_online;
@@ -161,7 +161,7 @@ pub fn check_in_sync(state: &State, instance: &Instance, to: NodeId) -> Result<(
     placement::check_replicas(state, instance, to).map_err(|(index, why)| fit::stale(state, instance, to, index, why))
 }
 
-/// Fails if the instance could not boot on the target, regardless of its replicas. `memory_mib` is `None` if it will
+/// Fails if the instance could not boot on the target, whether or not that is in sync. `memory_mib` is `None` if it will
 /// not be started now.
 pub async fn check_can_start(
     ctx: &Context,
@@ -174,6 +174,7 @@ pub async fn check_can_start(
     let purpose = if is_lost { Purpose::Takeover } else { Purpose::Start };
     let demand =
         Demand { memory_mib: memory_mib.unwrap_or(0), in_sync: false, ..Demand::new(state, instance, purpose) };
+    absent_members::check_dispensable(ctx, instance.id, to).await?;
     let facts = fit::survey(ctx, state, to, &demand.needs).await?;
     let losses = fit::admit(ctx, &demand, to, &facts, Role::Target)?;
     fit::warn_of(ctx, instance, to, &losses).await?;

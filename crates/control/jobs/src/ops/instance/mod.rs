@@ -48,7 +48,7 @@ pub use self::removal::remove;
 use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::spec;
-use crate::ops::common::{attachment, fit, ft};
+use crate::ops::common::{absent_members, attachment, fit, ft};
 use crate::ops::pool::ceph::await_access;
 use crate::ops::{dry_run, wrong_input, wrong_state};
 
@@ -112,6 +112,9 @@ pub async fn start(
 ) -> Result<(), Halt> {
     let state = ctx.state();
     let node = find_id(&state, id)?.primary;
+    if !ctx.is_done("own") {
+        absent_members::check_dispensable(ctx, id, node).await?;
+    }
     await_access(ctx, id, node).await;
     let owned = ctx.commit("own", vec![Command::Own { instance: id, node }]).await.caught()?;
     let applied = owned.map_err(|failure| with_recovery_hint(&ctx.state(), id, failure))?;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::failover::run_of;
 use super::{current_run, find_id, is_running, launch, promoted, stop_call, stop_margin};
+use crate::ops::common::absent_members;
 use crate::context::{Context, Halt, HaltExt};
 use crate::guests;
 use crate::ops::common::attachment;
@@ -35,6 +36,7 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<(), Halt> {
     let Some(plan) = plan else { return Ok(()) };
     if !ctx.is_done("move") {
         stop(ctx, &plan).await?;
+        absent_members::check_dispensable(ctx, plan.id, plan.to).await?;
     }
     let mut commands = Vec::from_iter(plan.run.map(|run| Command::Disown { instance: plan.id, run, want: None }));
     // `Own` will be rejected, but the run must end, or the instance could not be forced (B2).

@@ -14,6 +14,7 @@ use protocol::op::{SnapshotAbortRollback, SnapshotRollback};
 use super::capture::Capture;
 use super::compare::{Copies, Outcome, Scope};
 use super::{find_intact, find_reader};
+use crate::ops::common::absent_members;
 use crate::context::{Context, Halt};
 use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::progress::ProgressLog;
@@ -94,6 +95,7 @@ async fn check(ctx: &Context, op: &SnapshotRollback) -> Result<(InstanceId, Snap
     let rollback = Command::Snapshot(SnapshotChange::Rollback { id: snapshot.id });
     let decided = preview_command(ctx, &state, rollback).map_err(Failure::from)?;
     preview_command(ctx, &decided, Command::Own { instance: instance.id, node }).map_err(Failure::from)?;
+    absent_members::check_dispensable(ctx, instance.id, node).await?;
     for (index, disk) in instance.disks.iter().enumerate() {
         match snapshot.config.disks.iter().find(|old| old.id == disk.id) {
             None => ctx.warn(format!("Disk {index} is not in the snapshot, and keeps its data")).await?,

@@ -188,6 +188,13 @@ fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
              or by 'cardume instance activate-disks --wait-for-sync {name}'"
         )));
     }
+    let mut holders = instance.mirrors().flat_map(|mirror| mirror.replicas.values());
+    if let Some(absent) = holders.find(|replica| run.is_none() && state.live(replica.node).is_none()) {
+        return Err(wrong_state(format!(
+            "Node '{}' is down, so its replica of instance '{name}' can't be compared; try again when it is back",
+            state.node_name(absent.node)
+        )));
+    }
     let source = op.repair_from.as_deref().map(|node| check_source(state, instance, op, node)).transpose()?;
     if op.self_repair && (op.repair || source.is_some()) {
         return Err(wrong_input("'self_repair' chooses its own sources, so it excludes 'repair' and 'repair_from'"));
