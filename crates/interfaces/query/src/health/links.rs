@@ -248,7 +248,11 @@ fn ports(found: &mut Findings<'_>) {
         let cuts_guests_off = own.iter().any(|(port, _)| port.traffic == Traffic::Vxlan)
             && found.instances().any(|instance| instance.owner.is_some() && instance.nics.iter().any(is_private));
         let severity = if cuts_guests_off { Critical } else { Warning };
-        let advice = "Open the port in the firewalls of both nodes, and of any router between them.";
+        let advice = if own.iter().all(|(port, _)| port.traffic.is_dns()) {
+            "Open the port for the interfaces cdbr* in the firewall of each server, since any can become the gateway."
+        } else {
+            "Open the port in the firewalls of both nodes, and of any router between them."
+        };
         found.add(Code::PortBlocked, &node.name, severity, Vec::from_iter(texts).join(" "), advice);
     }
 }

@@ -92,7 +92,10 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let is_mending = deferred.as_ref().map_or(progress.is_some(), |deferred| deferred.is_imminent);
         let (cause, advice) = if let Some((node, why)) = failed {
             let mut advice = advice_for_failed(instance, node, copies);
-            if !older.is_empty() {
+            let is_complete = |node: &&NodeId| instance.mirrors().all(|mirror| mirror.is_member_on(**node));
+            if let Some(absent) = older.iter().find(is_complete) {
+                advice = format!("Bring {} back: its replica is in sync.", found.state.node_name(*absent));
+            } else if !older.is_empty() {
                 let others = node_names(found.state, older);
                 advice +=
                     &format!(" Its data on {others} may be newer than the backup; see the runbook 'Disk failed'.");

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::failover::run_of;
 use super::{current_run, find_id, is_running, launch, promoted, stop_call, stop_margin};
-use crate::ops::common::absent_members;
 use crate::context::{Context, Halt, HaltExt};
 use crate::guests;
+use crate::ops::common::absent_members;
 use crate::ops::common::attachment;
 use crate::ops::find_node;
 use crate::ops::pool::ceph::await_access;

@@ -124,3 +124,11 @@ fn an_outdated_replica_beside_a_failed_one_is_not_called_failed() {
     assert_eq!(problem.text, "vm1 has no usable copy: its replica on node01 has failed (EIO).");
     assert!(problem.advice.contains("Its data on node02 may be newer"), "{}", problem.advice);
 }
+
+#[test]
+fn an_absent_member_beside_a_failed_replica_is_to_be_brought_back() {
+    let mut it = Fixture::new();
+    it.silence(2).facts(1).storage.failed.insert(DISK, "EIO".into());
+    let problem = it.report().problems.into_iter().find(|problem| problem.code == "single_copy").unwrap();
+    assert_eq!(problem.advice, "Bring node02 back: its replica is in sync.");
+}
