@@ -2,7 +2,7 @@
 
 use agent::Readers;
 use futures::future::try_join_all;
-use model::backup::{BackupChange, Location, Repository};
+use model::backup::{BackupChange, Location, Repository, Target};
 use model::caller::has_root_rights;
 use model::limits::BACKUP_TARGETS;
 use model::{ErrorReason, NodeId, State, Uuid};
@@ -60,7 +60,12 @@ pub(super) fn rehearse(state: &State, name: &str, mut repository: Box<Repository
     }
     check_request(state, name, &mut repository)?;
     let id = Uuid::new_v4();
-    let repository_id = state.backup_target(name).map_or_else(|_| id.to_string(), |old| old.repository_id.clone());
+    let (old, place) = (state.backup_target(name).ok(), repository.location.to_string());
+    let is_there = |target: &&Target| target.repository.location.to_string() == place;
+    // Another disk may be in the place of an absent one.
+    let twin = state.backups.targets.values().filter(is_there).find(|target| !target.health.is_absent);
+    let known = old.filter(is_there).or(twin).or(old);
+    let repository_id = known.map_or_else(|| id.to_string(), |target| target.repository_id.clone());
     Ok(BackupChange::AddTarget { name: name.to_owned(), id, repository, repository_id, trusted: true })
 }
 
