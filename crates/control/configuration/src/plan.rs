@@ -34,20 +34,27 @@ pub struct Planned {
 
 /// Returns the changes that `caller` has to apply so that the cluster agrees with the document. `check` makes an
 /// operation's own checks. It gets the state after the renames, and each change's operations in their order, with
-/// references in place of secrets.
+/// references in place of secrets. The changes with the [titles](text::title) in `postponed` follow the others, in
+/// that order.
 pub fn plan(
     state: &State,
     caller: &str,
     now: Timestamp,
     document: &Settings,
+    postponed: &[String],
     mut check: impl FnMut(&State, &Change, &Operation) -> Result<(), Failure>,
 ) -> Planned {
-    let (Plan { changes, mut faults, warnings }, renamed) = compare_after_renames(state, caller, document);
-    let mut present = BTreeMap::from_iter(KINDS.iter().map(|kind| (kind.name, kind.objects(&renamed))));
+    let (Plan { mut changes, mut faults, warnings }, renamed) = compare_after_renames(state, caller, document);
+    let present = BTreeMap::from_iter(KINDS.iter().map(|kind| (kind.name, kind.objects(&renamed))));
     let mut known = BTreeMap::from_iter(KINDS.iter().map(|kind| {
         let in_document = document.get(kind.name).into_iter().flat_map(members).map(|(name, _)| name);
         (kind.name, BTreeSet::from_iter(present[kind.name].keys().chain(in_document).cloned()))
     }));
+    kinds::projects::bring_networks(&mut changes, known.entry("networks").or_default());
+    changes.sort_by_cached_key(|change| {
+        let title = text::title(change);
+        postponed.iter().position(|other| *other == title)
+    });
     for removal in changes.iter().filter(|change| change.action == Action::Remove) {
         if let Some(names) = known.get_mut(removal.kind.as_str()) {
             names.remove(&removal.name);
@@ -56,9 +63,12 @@ pub fn plan(
     let (mut checked, mut starts) = (Vec::new(), Vec::new());
     for mut change in changes {
         let Some(kind) = kinds::find(&change.kind) else { continue };
-        let (state, old) = match change.action {
-            Action::Rename => (state, Value::Null),
-            _ => (&renamed, present.get_mut(kind.name).and_then(|all| all.remove(&change.name)).unwrap_or_default()),
+        let (state, old) = match (change.action, present.get(kind.name).and_then(|all| all.get(&change.name))) {
+            (Action::Rename, _) => (state, Value::Null),
+            (_, Some(old)) => (&renamed, old.clone()),
+            // An earlier change adds it.
+            (Action::Modify, None) => (&renamed, json!(change.before)),
+            (_, None) => (&renamed, Value::Null),
         };
         let outcome = check_names(kind, &change, &known)
             .and_then(|()| edit(kind, state, now, &change, old, &BTreeMap::new()))
@@ -69,7 +79,9 @@ pub fn plan(
         match outcome {
             Ok((references, effects, operations)) => {
                 (change.references, change.effects) = (references, effects);
-                if let Err(failure) = operations.iter().try_for_each(|operation| check(&renamed, &change, operation)) {
+                if let Err(failure) = operations.iter().try_for_each(|operation| check(&renamed, &change, operation))
+                    && !follows_from(&faults, &change, &failure)
+                {
                     faults.push(within(kind, &change.name, located(kind, &change, failure)));
                 }
             }
@@ -93,10 +105,13 @@ fn compare_after_renames(state: &State, caller: &str, document: &Settings) -> (P
         rename(kind, &sections[kind.name], &mut state, &mut plan);
     }
     let mut removals = Vec::new();
+    let projects = document.get("projects").unwrap_or(&Value::Null);
+    let belongings = kinds::projects::belongings(&state, projects, complete.contains("projects"));
     for kind in KINDS {
         let (present, given) = (kind.objects(&state), &sections[kind.name]);
         if complete.contains(kind.name) {
             let others = present.iter().filter(|(name, _)| !given.contains_key(name.as_str()));
+            let others = others.filter(|(name, _)| !belongings.contains(&(kind.name, String::clone(name))));
             let others = Vec::from_iter(others.map(|(name, old)| compare::removal(kind, name, old)));
             if kind.is_removed_first { plan.changes.extend(others) } else { removals.push(others) }
         }
@@ -171,6 +186,13 @@ fn rename(kind: &Kind, given: &BTreeMap<&str, &Value>, state: &mut State, plan: 
             Err(text) => plan.faults.push(within(kind, name, fault("", text))),
         }
     }
+}
+
+/// Returns whether a change is refused only because it names an object that has one of these faults.
+fn follows_from(faults: &[Fault], change: &Change, failure: &Failure) -> bool {
+    let mut faulty = faults.iter().filter_map(|fault| fault.path.get(1));
+    failure.code == Some(ErrorCode::UnknownEntity)
+        && faulty.any(|name| failure.text.contains(name.as_str()) && contains(&json!(change.after), name))
 }
 
 /// Blames an operation's refusal on the key of its parameter, or else on the only key that changes.

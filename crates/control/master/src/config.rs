@@ -163,7 +163,7 @@ mod tests {
             let state = model::testing::cluster_of("ccc");
             let document = document.to_string().replace("NODE", &state.node_name(model::NodeId(1)));
             let (document, mut scratch) = (from_str(&document).unwrap(), state.clone());
-            let planned = configuration::plan(&state, "root", agent::now(), &document, |_, _, operation| {
+            let planned = configuration::plan(&state, "root", agent::now(), &document, &[], |_, _, operation| {
                 let Operation::Request(request) = operation else { return Ok(()) };
                 let commands =
                     Handle::current().block_on(commands(&scratch, Request::clone(request), "root")).unwrap()?;
@@ -216,5 +216,14 @@ mod tests {
             let found = refusals(bad.clone()).await;
             assert!(matches!(&found[..], [text] if text.contains(words)), "{bad}: {found:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_plan_refuses_a_second_target_in_one_place() {
+        let target = |path: &str| json!({"location": {"directory": path}, "key": "env:A"});
+        let both = |second: &str| json!({"backup_targets": {"a": target("/srv/a"), "b": target(second)}});
+        assert_eq!(refusals(both("/srv/b")).await, [""; 0]);
+        let found = refusals(both("/srv/a")).await;
+        assert!(matches!(&found[..], [text] if text.contains("the backup target 'a' already")), "{found:?}");
     }
 }

@@ -52,6 +52,13 @@ pub(super) fn normalise(Given { state, old, given }: &Given<'_>, new: &mut Value
     for (index, nic) in list(new, "nics").enumerate() {
         let (old, given) = (&old["nics"][index], &given["nics"][index]);
         clear(nic, "name ip network");
+        if nic["ip"] == "automatic" {
+            nic["ip"] = match (nic["network"].is_null(), old["network"].is_null()) {
+                (false, _) => json!("pool"),
+                (true, true) => old["ip"].clone(),
+                (true, false) => Value::Null,
+            };
+        }
         if nic["network"] == old["network"] {
             keep_chosen(nic, old, "ip", "pool");
         } else {

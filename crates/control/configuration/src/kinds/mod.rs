@@ -8,7 +8,7 @@ mod devices;
 pub(crate) mod instances;
 mod networks;
 mod people;
-mod projects;
+pub(crate) mod projects;
 mod standby;
 mod storage;
 

@@ -1,19 +1,22 @@
 //! Projects. They list their instances, because they also name instances as templates, and so have to follow those.
 
+use std::collections::BTreeSet;
+
 use model::State;
-use model::project::{DEFAULT_MEMBER_QUOTA, NONE, Project};
-use protocol::config::{Effect, Fault};
+use model::project::{DEFAULT_MEMBER_QUOTA, NONE, Project, own_name};
+use protocol::config::{Action, Change, Effect, Fault, Settings};
 use protocol::op::{OpId, parse_project_end, project_end_text};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::instances::runs;
+use super::instances::{INSTANCES, runs};
+use super::networks::{FIREWALL, NETWORKS};
 use super::{DEFAULTS, Given, Kind, Restoring, instance_name, with};
 use crate::edit::{Edit, fault};
 use crate::keys::Key;
 use crate::restore::records;
-use crate::values::{items, lists, members, without};
+use crate::values::{contains, items, lists, members, without};
 
 /// An instance of a project.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -129,4 +132,48 @@ fn release(edit: &mut Edit<'_>, instances: Vec<Value>) -> Result<(), Fault> {
         edit.job(OpId::ProjectAssign, &json!({"project_name": NONE}), &json!({"instance_name": instance["name"]}))?;
     }
     Ok(())
+}
+
+/// Returns the section and name of each object that a project has brought along and still needs. A file does not have
+/// to list these. `given` is the document's section, without whose projects the others go if it `is_complete`.
+pub(crate) fn belongings(state: &State, given: &Value, is_complete: bool) -> BTreeSet<(&'static str, String)> {
+    let staying = state.accounts.projects.all.keys().filter(|_| !is_complete);
+    let mut found = BTreeSet::new();
+    for name in staying.chain(members(given).map(|(name, _)| name)) {
+        let own = own_name(name);
+        let uses_network = match (given[name].get("networks"), state.project(name)) {
+            (Some(networks), _) => contains(networks, &own),
+            (None, Some(old)) => state.network_by_name(&own).is_some_and(|(id, _)| old.networks.contains(&id)),
+            (None, None) => true,
+        };
+        found.extend(uses_network.then(|| (NETWORKS.name, own.clone())));
+        found.insert((FIREWALL.name, own));
+    }
+    found
+}
+
+/// Adds to `networks` those that new projects bring along. Such a project is added before the first change that names
+/// its network, and gets what depends on other objects in a second change.
+pub(crate) fn bring_networks(changes: &mut Vec<Change>, networks: &mut BTreeSet<String>) {
+    let mut index = 0;
+    while let Some(change) = changes.get(index) {
+        let (at, own) = (index, own_name(&change.name));
+        index += 1;
+        let is_new = change.kind == PROJECTS.name && change.action == Action::Add;
+        if !is_new || change.after.contains_key("networks") || !networks.insert(own.clone()) {
+            continue;
+        }
+        let names_it = |other: &Change| {
+            [INSTANCES.name, PROJECTS.name].contains(&other.kind.as_str()) && contains(&json!(other.after), &own)
+        };
+        let Some(first) = changes[..at].iter().position(names_it) else { continue };
+        let mut addition = change.clone();
+        let take = |key: &str| Some((key.to_owned(), addition.after.remove(key)?));
+        let after = Settings::from_iter("members groups templates instances ends".split(' ').filter_map(take));
+        let emptied = after.iter().filter(|(_, value)| value.is_array()).map(|(key, _)| (key.clone(), json!([])));
+        let before = Settings::from_iter(emptied);
+        changes[at] = Change { action: Action::Modify, before, after, ..addition.clone() };
+        changes.insert(first, addition);
+        index += 1;
+    }
 }

@@ -74,7 +74,7 @@ fn the_export_of_a_thousand_instances_can_be_sent_back() {
             .insert(id, model::Instance { id, name: format!("vm{number}"), hvparams, disks, nics, ..vm1.clone() });
     }
     let document = configuration::export(&state, "root");
-    assert_eq!(configuration::plan(&state, "root", NOW, &document, |_, _, _| Ok(())).plan, Plan::default());
+    assert_eq!(configuration::plan(&state, "root", NOW, &document, &[], |_, _, _| Ok(())).plan, Plan::default());
     let request = protocol::wire::Request::from(protocol::config::PlanConfig { document, prune: None });
     let body = serde_json::to_vec(&request).unwrap();
     assert!(request.check_limits().is_ok() && model::limits::check_json(&body).is_ok());

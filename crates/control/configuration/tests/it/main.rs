@@ -88,5 +88,5 @@ fn parsed<T: serde::de::DeserializeOwned>(value: Value) -> T {
 }
 
 fn plan_by(caller: &str, state: &State, text: &str) -> Plan {
-    configuration::plan(state, caller, NOW, &File::parse(text).unwrap().document, |_, _, _| Ok(())).plan
+    configuration::plan(state, caller, NOW, &File::parse(text).unwrap().document, &[], |_, _, _| Ok(())).plan
 }

@@ -34,7 +34,7 @@ fn the_export_has_neither_the_secret_nor_the_directorys_users_and_changes_nothin
     let (state, export) = (school(), configuration::export(&school(), "root"));
     let text = json!(export).to_string();
     assert!(!text.contains(SECRET) && !text.contains("bia@school") && text.contains("school:3b"), "{text}");
-    let plan = configuration::plan(&state, "root", NOW, &export, |_, _, _| Ok(())).plan;
+    let plan = configuration::plan(&state, "root", NOW, &export, &[], |_, _, _| Ok(())).plan;
     assert!(plan.changes.is_empty() && plan.faults.is_empty(), "{plan:?}");
 }
 

@@ -202,3 +202,12 @@ fn a_plan_names_the_job_that_is_still_creating_an_instance() {
     run(&mut state, vec![Command::CancelJob { job: model::JobId(1) }]).unwrap();
     assert_eq!(changes(&state, text).len(), 1);
 }
+
+#[test]
+fn an_automatic_address_is_one_of_the_pool() {
+    let state = site();
+    assert_eq!(titles(&state, "instances.vm1.nics = [{ ip = 'automatic' }]"), [""; 0]);
+    let found = changes(&state, "instances.new.nics = [{ ip = 'automatic', network = 'lan' }, { ip = 'automatic' }]");
+    let nics = &found[0].after["nics"];
+    assert_eq!((&nics[0]["ip"], &nics[1]["ip"]), (&json!("pool"), &Value::Null));
+}

@@ -1,5 +1,6 @@
 //! What the plan of a configuration file refuses before its first change.
 
+use configuration::text;
 use protocol::config::{Plan, PlanConfig};
 use serde_json::{Value, json};
 
@@ -95,4 +96,91 @@ fn a_change_counts_on_a_removal_only_if_that_may_be_made() {
     for (prune, faults) in [(None, 0), (Some(true), 0), (Some(false), 1)] {
         assert_eq!(plan(&lab, &term, &document, prune).faults.len(), faults, "{prune:?}");
     }
+}
+
+#[track_caller]
+fn titles(lab: &Lab, term: &MasterTerm, document: &Value) -> Vec<String> {
+    let Plan { changes, faults, .. } = plan(lab, term, document, Some(true));
+    assert_eq!(faults, [], "{document}");
+    changes.iter().map(text::title).collect()
+}
+
+/// Returns the names of the objects that have faults.
+fn faulty(lab: &Lab, term: &MasterTerm, document: &Value) -> Vec<String> {
+    plan(lab, term, document, Some(true)).faults.iter().map(|fault| fault.path[1].clone()).collect()
+}
+
+fn at(host: u8) -> Value {
+    json!({"nics": [{"network": "a", "ip": format!("10.9.0.{host}")}]})
+}
+
+/// The running guests u1, which has user data, at 10.9.0.11 and u2 at 10.9.0.12.
+fn two_guests(lab: &std::sync::Arc<Lab>) {
+    services::set_up(lab);
+    for (name, host) in [("u1", 11), ("u2", 12)] {
+        lab.run_to_success(services::instance(name, at(host)["nics"][0].clone()));
+    }
+    // "#cloud-config\n"
+    let settings = json!({"instance_name": "u1", "cloud_init": {"user_data": "I2Nsb3VkLWNvbmZpZwo="}});
+    lab.run_to_success(opcode("OP_INSTANCE_SET_PARAMS", settings));
+}
+
+#[test]
+fn a_project_keeps_its_network_and_rule_set_for_as_long_as_it_stays() {
+    let lab = Lab::new();
+    lab.run_to_success(opcode("OP_PROJECT_ADD", json!({"project_name": "lab"})));
+    let term = lab.become_master(1);
+    let all = json!(["firewall", "networks", "projects"]);
+    for document in [json!({"complete": ["firewall", "networks"]}), json!({"complete": all, "projects": {"lab": {}}})] {
+        assert_eq!(titles(&lab, &term, &document), [""; 0]);
+    }
+    let expected = ["remove project 'lab'", "remove rule set 'project-lab'", "remove network 'project-lab'"];
+    assert_eq!(titles(&lab, &term, &json!({"complete": all})), expected);
+}
+
+#[test]
+fn an_instance_can_be_in_the_network_of_a_new_project() {
+    let lab = Lab::after(services::set_up);
+    let new = instance(json!({"nics": [{"network": "project-lab"}]}));
+    let document = json!({"instances": {"vm": new}, "projects": {"lab": {"instances": [{"name": "vm"}]}}});
+    let expected = ["add project 'lab'", "add instance 'vm'", "modify project 'lab'"];
+    assert_eq!(titles(&lab, &lab.become_master(1), &document), expected);
+}
+
+#[test]
+fn a_change_follows_the_one_that_makes_way_for_it() {
+    let lab = Lab::after(two_guests);
+    lab.run_to_success(opcode("OP_CLUSTER_SET_RULE", json!({"tag": "y", "after": ["x"]})));
+    let term = lab.become_master(1);
+    let moves = |u1: u8, u2: u8| json!({"instances": {"u1": at(u1), "u2": at(u2)}});
+    assert_eq!(titles(&lab, &term, &moves(99, 11)), ["modify instance 'u1'", "modify instance 'u2'"]);
+    assert_eq!(titles(&lab, &term, &moves(12, 99)), ["modify instance 'u2'", "modify instance 'u1'"]);
+    assert_eq!(faulty(&lab, &term, &moves(12, 11)), ["u1"]);
+    let reversed = json!({"rules": {"x": {"after": ["y"]}, "y": {"after": ["z"]}}});
+    assert_eq!(titles(&lab, &term, &reversed), ["modify rule 'y'", "add rule 'x'"]);
+}
+
+#[test]
+fn an_earlier_change_hides_no_fault() {
+    let lab = Lab::after(two_guests);
+    let term = lab.become_master(1);
+    let outside = json!([{"network": "a", "ip": "10.8.0.1"}]);
+    let grown = json!([{"size": 2048}, {}]);
+    let in_empty_group = json!({"v": instance(json!({})), "w": instance(json!({"group_name": "empty"}))});
+    for (document, name) in [
+        (json!({"instances": {"u1": {"disks": grown, "nics": outside}}}), "u1"),
+        (json!({"instances": {"u1": {"disks": grown}}, "complete": ["networks"]}), "a"),
+        (json!({"instances": {"u2": at(99), "v": instance(json!({"nics": outside}))}}), "v"),
+        (json!({"instances": {"u2": at(99), "v": instance(at(99))}}), "v"),
+        (json!({"groups": {"empty": {}}, "instances": in_empty_group}), "w"),
+    ] {
+        assert_eq!(faulty(&lab, &term, &document), [name], "{document}");
+    }
+}
+
+#[test]
+fn what_names_a_faulty_object_has_no_fault_for_that() {
+    let lab = Lab::after(services::set_up);
+    let document = json!({"instances": {"vm": {"colour": "red"}}, "firewall": {"dmz": {"instances": ["vm"]}}});
+    assert_eq!(faulty(&lab, &lab.become_master(1), &document), ["vm"]);
 }

@@ -154,6 +154,14 @@ enum Plan {
     Disks(Box<swap::Plan>),
 }
 
+/// Returns the command that a modification has planned, if its checks have ended and it changes no disk.
+pub fn planned(ctx: &Context) -> Option<Command> {
+    match ctx.recorded::<(Plan, Vec<Device>, Vec<(String, String)>)>("check").ok()?? {
+        (Plan::Configuration { instance, change }, ..) => Some(Command::ModifyInstance { instance, change }),
+        (Plan::Disks(_), ..) => None,
+    }
+}
+
 /// Returns the plan, the devices to hot-plug, and the summary of changes.
 async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device>, Vec<(String, String)>), Halt> {
     let state = ctx.state();

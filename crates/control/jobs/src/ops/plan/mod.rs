@@ -18,18 +18,54 @@ use crate::world::World;
 /// Returns what a request would commit, or `None` if the state alone does not tell.
 type CommandsOf<'a> = &'a dyn Fn(&State, Request) -> Option<Result<Vec<Command>, Failure>>;
 
+/// The most other orders that are tried for a plan. Each costs a whole rehearsal.
+const MAX_REORDERINGS: usize = 8;
+
 /// Returns the changes that `caller` has to apply so that the cluster agrees with the document.
+///
+/// A refused change may need what a later one gives up, such as an address, so it is tried again after the others. If no
+/// order works, the faults are those of the usual one.
 pub fn config_plan(
+    state: &State,
+    world: &dyn World,
+    caller: &str,
+    request: &PlanConfig,
+    commands_of: CommandsOf<'_>,
+) -> Plan {
+    let (mut postponed, mut refused) = (Vec::new(), Vec::new());
+    let mut plan = plan_in_order(state, world, caller, request, commands_of, &postponed, &mut refused);
+    if plan.faults.is_empty() {
+        return plan;
+    }
+    for _ in 0..MAX_REORDERINGS {
+        if postponed.ends_with(&refused) {
+            break;
+        }
+        postponed.retain(|title| !refused.contains(title));
+        postponed.append(&mut refused);
+        let other = plan_in_order(state, world, caller, request, commands_of, &postponed, &mut refused);
+        if other.faults.is_empty() {
+            plan = other;
+        }
+    }
+    plan
+}
+
+/// Makes the plan in which the changes with the titles in `postponed` come last, and adds those of the refused changes to
+/// `refused`.
+fn plan_in_order(
     state: &State,
     world: &dyn World,
     caller: &str,
     PlanConfig { document, prune }: &PlanConfig,
     commands_of: CommandsOf<'_>,
+    postponed: &[String],
+    refused: &mut Vec<String>,
 ) -> Plan {
     let (mut rehearsal, mut operations, mut paths) = (None, Vec::new(), Vec::new());
     let (mut refused_removals, mut starts) = (BTreeMap::new(), Vec::new());
     let Planned { mut plan, renamed } =
-        configuration::plan(state, caller, world.now(), document, |renamed, change, operation| {
+        configuration::plan(state, caller, world.now(), document, postponed, |renamed, change, operation| {
             // No rename depends on another, and `renamed` has the effect of all.
             if change.action == Action::Rename {
                 return Rehearsal::new(state, world, caller, commands_of).check(change, operation);
@@ -40,14 +76,19 @@ pub fn config_plan(
             }
             operations.push(operation.clone());
             paths.push(text::path(&change.kind, &change.name));
-            let rehearsal = rehearsal.get_or_insert_with(|| Rehearsal::new(renamed, world, caller, commands_of));
+            // Otherwise a bad change would pass by moving behind a gap.
+            let new = || Rehearsal::new(renamed, world, caller, commands_of).strict(!postponed.is_empty());
+            let rehearsal = rehearsal.get_or_insert_with(new);
             if matches!(operation.opcode(), Some(Opcode::InstanceStartup(_))) {
                 starts.push((change.clone(), operation.clone()));
                 return Ok(());
             }
-            match rehearsal.check(change, operation) {
+            let (outcome, title) = (rehearsal.check(change, operation), text::title(change));
+            if outcome.is_err() && !refused.contains(&title) {
+                refused.push(title.clone());
+            }
+            match outcome {
                 Err(failure) if change.action == Action::Remove => {
-                    let title = text::title(change);
                     let text = format!("--prune can't {title}: {}", failure.text);
                     if prune.is_some() {
                         return Err(Failure { text, ..failure });

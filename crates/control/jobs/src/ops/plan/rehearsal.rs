@@ -10,7 +10,7 @@ use std::sync::Arc;
 use configuration::Operation;
 use futures::FutureExt as _;
 use model::capabilities::StorageKind;
-use model::{AdminState, Command, ErrorReason, Instance, InstanceChange, Job, JobStatus, Op, Provision, State};
+use model::{AdminState, Command, ErrorReason, Group, Instance, InstanceChange, Job, JobStatus, Op, Provision, State};
 use protocol::config::{Action, Change};
 use protocol::op::InstanceCreate;
 use protocol::wire::Request;
@@ -21,7 +21,7 @@ use super::CommandsOf;
 use super::scratch::{JOB, Scratch};
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors;
-use crate::ops::instance::create;
+use crate::ops::instance::{create, modify};
 use crate::ops::{check_submitted, dry_run, protection, resolve_names};
 use crate::world::World;
 
@@ -34,6 +34,8 @@ struct Attempt {
     is_without_secrets: bool,
     /// The instance that it has planned to create.
     planned: Option<Instance>,
+    /// What a modification of an instance has planned and not yet committed.
+    uncommitted: Option<Vec<Command>>,
 }
 
 pub(super) struct Rehearsal<'a> {
@@ -50,6 +52,8 @@ pub(super) struct Rehearsal<'a> {
     lacks_nics: bool,
     /// Whether the allocator has placed an instance, which the real one may put elsewhere.
     has_allocated: bool,
+    /// Whether a refusal counts even if it may be due to a gap.
+    is_strict: bool,
 }
 
 impl<'a> Rehearsal<'a> {
@@ -65,7 +69,12 @@ impl<'a> Rehearsal<'a> {
             lacks_pool: false,
             lacks_nics: false,
             has_allocated: false,
+            is_strict: false,
         }
+    }
+
+    pub fn strict(self, is_strict: bool) -> Self {
+        Self { is_strict, ..self }
     }
 
     /// Fails if an operation is sure to be refused after those that were checked before it.
@@ -85,7 +94,11 @@ impl<'a> Rehearsal<'a> {
         let apply = |commands| self.scratch.apply(commands).map_err(Failure::from);
         let refusal = match commands.map(|commands| commands.and_then(apply)) {
             Some(Ok(_)) => return Ok(()),
-            Some(Err(failure)) if !self.depends_on_gap(change, &words(&json!(request).to_string())) => Err(failure),
+            Some(Err(failure))
+                if self.is_strict || !self.depends_on_gap(change, &words(&json!(request).to_string())) =>
+            {
+                Err(failure)
+            }
             Some(Err(_)) | None => Ok(()),
         };
         self.unsettled.extend(words(&change.name));
@@ -107,7 +120,7 @@ impl<'a> Rehearsal<'a> {
         }
         self.has_allocated |= matches!(opcode, Opcode::InstanceCreate(op) if op.pnode.is_none());
         // Also after a refusal, so that one mistake is reported once.
-        if !matches!(attempt.outcome, Some(Ok(()))) && !self.assume(opcode, attempt.planned) {
+        if !matches!(attempt.outcome, Some(Ok(()))) && !self.assume(opcode, attempt) {
             self.unsettled.extend(words(&change.name));
         }
         refusal.map_or(Ok(()), Err)
@@ -122,6 +135,9 @@ impl<'a> Rehearsal<'a> {
         self.scratch.set_asks_for_room(asks_for_room);
         self.scratch.edit(|state| state.jobs.insert(JOB, self.job(&opcode)));
         let is_creation = matches!(opcode, Opcode::InstanceCreate(_));
+        let modified = if let Opcode::InstanceSetParams(op) = &opcode { Some(op.instance_name.clone()) } else { None };
+        let instance = || self.scratch.state().instance_by_name(modified.as_deref()?).cloned();
+        let before = instance();
         let ctx = Context::new(self.scratch.clone(), JOB, 0, Arc::default(), Arc::default());
         let outcome = dry_run::execute(ctx.clone(), opcode).now_or_never();
         let outcome = match (self.scratch.take_gave_up(), outcome) {
@@ -130,9 +146,11 @@ impl<'a> Rehearsal<'a> {
             (false, Some(Err(Halt::Failed(failure)))) => Some(Err(failure)),
         };
         let planned = if is_creation { create::planned(&ctx).ok().flatten() } else { None };
+        let command = before.as_ref().and_then(|_| modify::planned(&ctx));
+        let uncommitted = command.map(|command| if instance() == before { vec![command] } else { Vec::new() });
         let is_without_secrets = self.scratch.is_checking_room();
         self.scratch.edit(|state| state.jobs.remove(&JOB));
-        Attempt { outcome, is_without_secrets, planned }
+        Attempt { outcome, is_without_secrets, planned, uncommitted }
     }
 
     /// Returns an opcode as the queue would have it.
@@ -150,7 +168,7 @@ impl<'a> Rehearsal<'a> {
     fn refusal(&self, change: &Change, opcode: &Opcode, attempt: &Attempt) -> Option<Failure> {
         let failure = attempt.outcome.as_ref()?.as_ref().err()?;
         let is_doubtful = !attempt.is_without_secrets && may_be_due_to_secret(change, opcode, failure)
-            || self.may_be_due_to_gap(change, opcode, failure);
+            || !self.is_strict && self.may_be_due_to_gap(change, opcode, failure);
         (!is_doubtful).then(|| failure.clone())
     }
 
@@ -187,19 +205,21 @@ impl<'a> Rehearsal<'a> {
     /// Returns whether a refusal may be due to an earlier change that the rehearsal lacks, or to its choice of nodes.
     fn may_be_due_to_gap(&self, change: &Change, opcode: &Opcode, failure: &Failure) -> bool {
         let parameter = failure.cause.parameter.as_deref().and_then(|path| path.split('/').next());
-        let is_of_address =
-            matches!(parameter, Some("nics" | "address")) || failure.code == Some(ErrorCode::ResourceNotUnique);
-        if self.lacks_nics && is_of_address {
+        // The state machine has one code for most of its refusals.
+        let is_taken = matches!(failure.code, Some(ErrorCode::ResourceNotUnique | ErrorCode::AlreadyExists))
+            || ["in use", "no free"].iter().any(|words| failure.text.contains(*words));
+        if self.lacks_nics && is_taken {
             return true;
         }
         if let Opcode::InstanceCreate(op) = opcode {
             let (state, has_gap) = (self.scratch.state(), !self.unsettled.is_empty());
             let template = create::plan::template(&state, op);
             let drivers = BTreeSet::from_iter(state.nodes.keys().map(|node| mirrors::in_kernel(&state, &[*node])));
+            let may_fit = self.has_allocated && servers_for(&state, op) > usize::from(template.is_mirrored());
             // A creation also uses the default pool and the default image, which it does not name.
             if self.lacks_pool && (template.is_in_ceph() || template.is_stored_in(StorageKind::Volumes))
                 || has_gap && failure.code == Some(ErrorCode::UnknownEntity)
-                || (has_gap || self.has_allocated) && failure.cause.reason == Some(ErrorReason::NoCapacity)
+                || (has_gap || may_fit) && failure.cause.reason == Some(ErrorReason::NoCapacity)
                 // Which storage a mirrored disk needs depends on its group's driver.
                 || op.pnode.is_none() && template.is_mirrored() && drivers.len() > 1 && parameter.is_none()
             {
@@ -226,8 +246,11 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Gives the scratch state the effect of an opcode that has not run to its end. Returns `false` if that is unknown.
-    fn assume(&mut self, opcode: &Opcode, planned: Option<Instance>) -> bool {
-        if let Some(new) = planned {
+    fn assume(&mut self, opcode: &Opcode, attempt: Attempt) -> bool {
+        if attempt.uncommitted.is_some_and(|commands| commands.is_empty() || self.scratch.apply(commands).is_ok()) {
+            return true;
+        }
+        if let Some(new) = attempt.planned {
             let change = Box::new(InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::default() });
             let ready = Command::ModifyInstance { instance: new.id, change };
             if self.scratch.apply(vec![Command::AddInstance(Box::new(new)), ready]).is_ok() {
@@ -256,6 +279,14 @@ impl<'a> Rehearsal<'a> {
                 self.scratch.edit(|state| state.instances.insert(id, stopped));
                 return self.scratch.apply(vec![Command::RemoveInstance { instance: id }]).is_ok();
             }
+            Opcode::InstanceGrowDisk(op) if op.absolute => {
+                let disk = state.instance_by_name(&op.instance_name).and_then(|old| old.disks.get(op.disk));
+                let Some(disk) = disk else { return false };
+                let ver = disk.mirror.as_ref().map(|mirror| mirror.ver).unwrap_or_default();
+                let command = Command::Grow { disk: disk.id, ver, size_mib: op.amount };
+                drop(state);
+                return self.scratch.apply(vec![command]).is_ok();
+            }
             Opcode::InstanceSetParams(op) => {
                 self.lacks_nics |= !op.nics.is_empty();
                 None
@@ -275,6 +306,13 @@ impl<'a> Rehearsal<'a> {
         self.scratch.edit(|state| state.instances.insert(instance.id, instance));
         true
     }
+}
+
+/// Counts the servers that the allocator may consider for a new instance.
+fn servers_for(state: &State, op: &InstanceCreate) -> usize {
+    let is_wanted = |group: &Group| op.group_name.as_ref().is_none_or(|name| *name == group.name);
+    let open = state.nodes.values().filter(|node| node.vm_capable && !node.offline && !node.drained);
+    open.filter(|node| state.groups.get(&node.group).is_some_and(is_wanted)).count()
 }
 
 /// Returns whether an opcode's checks ask a server only whether it has room and agrees, and not what runs there.
