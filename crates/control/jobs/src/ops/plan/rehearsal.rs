@@ -205,10 +205,12 @@ impl<'a> Rehearsal<'a> {
     /// Returns whether a refusal may be due to an earlier change that the rehearsal lacks, or to its choice of nodes.
     fn may_be_due_to_gap(&self, change: &Change, opcode: &Opcode, failure: &Failure) -> bool {
         let parameter = failure.cause.parameter.as_deref().and_then(|path| path.split('/').next());
-        // The state machine has one code for most of its refusals.
-        let is_taken = matches!(failure.code, Some(ErrorCode::ResourceNotUnique | ErrorCode::AlreadyExists))
-            || ["in use", "no free"].iter().any(|words| failure.text.contains(*words));
-        if self.lacks_nics && is_taken {
+        // A full network, or an address that a service has, is only a wrong state.
+        let may_be_taken = matches!(
+            failure.code,
+            Some(ErrorCode::ResourceNotUnique | ErrorCode::AlreadyExists | ErrorCode::WrongState)
+        );
+        if self.lacks_nics && may_be_taken {
             return true;
         }
         if let Opcode::InstanceCreate(op) = opcode {
