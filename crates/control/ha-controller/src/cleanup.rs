@@ -1,10 +1,10 @@
-//! Cleans up what jobs leave behind when a node is away for longer than they wait: paused guests, stray processes, and
-//! instances between two runs. None of it needs an administrator.
+//! Cleans up what jobs leave behind when a node is away for longer than they wait: paused guests, stray processes, lost
+//! attachments, and instances between two runs. None of it needs an administrator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use model::{Command, Instance, InstanceId, NodeId, State, SystemUser};
+use model::{AdminState, Command, Instance, InstanceId, NodeId, Provision, State, SystemUser};
 use protocol::Opcode;
 use protocol::agent::Facts;
 use protocol::op::{BackupFinishRestore, InstanceMigrate, OpId, system_job};
@@ -37,6 +37,12 @@ impl Failover<'_> {
             };
             for instance in state.instances.values().filter(is_due) {
                 self.handle_orphan(instance.id, "its node died before it was started there").await;
+            }
+            for instance in state.instances.values().filter(|it| has_lost_attachment(&state, it)) {
+                let disown = instance.run.map(|run| Command::Disown { instance: instance.id, run, want: None });
+                if let Err(failure) = self.submit(Vec::from_iter(disown)).await {
+                    tracing::debug!(instance = instance.name, %failure, "could not end a lost attachment yet");
+                }
             }
             finish_at.retain(|_, until| now < *until);
             for instance in state.backups.fills.keys().filter_map(|id| state.instances.get(id)) {
@@ -101,6 +107,18 @@ impl Failover<'_> {
             }
         }
     }
+}
+
+/// Returns whether the disks of a stopped instance were in use when their node failed, and that is back without the run.
+/// While the state has the run, no job resynchronises them.
+fn has_lost_attachment(state: &State, instance: &Instance) -> bool {
+    instance.owner.is_some_and(|owner| state.has_ended(owner) && state.live(owner.node).is_some())
+        && instance.want != AdminState::Up
+        && instance.provision == Provision::Ready
+        && instance.disk_template.is_mirrored()
+        && instance.fill_map().is_none()
+        && state.why_unprotected(instance).is_none()
+        && instance.run.is_some_and(|run| jobs::guests::job_of_run(state, run).is_none_or(|job| job.status.is_final()))
 }
 
 /// Returns whether a job finishes or cancels the restore of an instance.

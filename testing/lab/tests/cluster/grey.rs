@@ -192,7 +192,9 @@ mod long {
         cluster.kill("node02").unwrap();
         wait_for_words(&cluster, &["node02 was declared dead"]);
         cluster.start("node02").unwrap();
-        assert!(wait_for_words(&cluster, &["node02 is out of sync"]).advice.contains("first moved to node01"));
+        eventually("the move is announced", || {
+            wait_for_words(&cluster, &["node02 is out of sync"]).advice.contains("first moved to node01")
+        });
         eventually_within(4 * WAIT_TIMEOUT, "the instance has moved", || {
             cluster.table("node01", "instance", "pnode,status") == [["node01", "ADMIN_down"]]
         });
