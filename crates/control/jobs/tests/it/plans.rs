@@ -179,6 +179,60 @@ fn an_earlier_change_hides_no_fault() {
 }
 
 #[test]
+fn a_change_that_needs_a_server_is_followed_by_the_same_checks() {
+    let lab = Lab::after(|lab| {
+        services::set_up(lab);
+        lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
+        lab.run_to_success(opcode("OP_POOL_ADD", json!({"pool_name": "hdd", "directory": "/srv/hdd"})));
+        for (name, start) in [("up", true), ("down", false)] {
+            let settings = json!({
+                "instance_name": name, "disk_template": "drbd", "disks": [{"size": 128}], "no_install": true,
+                "name_check": false, "pnode": "node02", "snode": "node04", "start": start,
+            });
+            lab.run_to_success(opcode("OP_INSTANCE_CREATE", settings));
+        }
+    });
+    let term = lab.become_master(1);
+    let ceph = json!({"ceph": {
+        "rbd": "vms", "ceph_monitors": ["192.0.2.1"], "ceph_user": "cardume", "ceph_key": "env:A",
+        "ceph_guest_user": "guest", "ceph_guest_key": "env:B",
+    }});
+    let adopted = json!({"disk_template": "plain", "pnode": "node02", "disks": [{"adopt": "old"}]});
+    for (pools, name, settings) in [
+        (json!({}), "up", json!({"disks": [{}, {"size": 64}]})),
+        (json!({}), "down", json!({"disks": [{"name": "root"}, {"size": 64}]})),
+        (json!({}), "up", json!({"disks": [{"pool": "hdd", "size": 256}]})),
+        (json!({}), "down", json!({"hvparams": {"ft": true}})),
+        (json!({}), "new", adopted),
+        (ceph.clone(), "new", json!({"disk_template": "rbd", "disks": [{"size": 64}]})),
+        (ceph.clone(), "down", json!({"disks": [{"pool": "ceph"}]})),
+    ] {
+        for (ip, is_good) in [("10.9.0.7", true), ("10.8.0.7", false)] {
+            let mut document = json!({"pools": pools, "instances": {name: settings}});
+            document["instances"][name]["nics"] = json!([{"network": "a", "ip": ip}]);
+            let Plan { faults, warnings, .. } = plan(&lab, &term, &document, None);
+            assert_eq!(faults.len(), usize::from(!is_good), "{document}: {faults:?}");
+            assert!(faults.iter().all(|fault| fault.text.contains(ip)), "{document}: {faults:?}");
+            assert!(warnings.iter().all(|text| !text.contains("not known yet")), "{document}: {warnings:?}");
+        }
+    }
+    let running = json!({"pools": ceph, "instances": {"up": {"disks": [{"pool": "ceph"}]}}});
+    let faults = plan(&lab, &term, &running, None).faults;
+    assert!(matches!(&faults[..], [fault] if fault.text.contains("is running")), "{faults:?}");
+}
+
+#[test]
+fn a_new_image_hides_no_refused_removal_and_a_plan_names_what_it_could_not_try() {
+    let lab = Lab::after(two_guests);
+    let term = lab.become_master(1);
+    let images = json!({"debian": {"source": {"from": "file", "node": "node01", "path": "/srv/debian.img"}}});
+    assert_eq!(faulty(&lab, &term, &json!({"images": images, "complete": ["networks"]})), ["a"]);
+    // These tests give no commands for requests.
+    let warnings = plan(&lab, &term, &json!({"ha": {"grace_s": 61}}), None).warnings;
+    assert!(matches!(&warnings[..], [text] if text.contains("not known yet")), "{warnings:?}");
+}
+
+#[test]
 fn what_names_a_faulty_object_has_no_fault_for_that() {
     let lab = Lab::after(services::set_up);
     let document = json!({"instances": {"vm": {"colour": "red"}}, "firewall": {"dmz": {"instances": ["vm"]}}});

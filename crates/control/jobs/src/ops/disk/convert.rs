@@ -50,6 +50,11 @@ impl Plan {
             InstanceChange { storage: Some(storage.clone()), provision: Some(provision), ..InstanceChange::default() };
         Command::ModifyInstance { instance: self.id, change: Box::new(change) }
     }
+
+    /// Returns the command that has the effect of the whole conversion.
+    pub(crate) fn outcome(&self) -> Command {
+        self.swap(&self.new, Provision::Ready)
+    }
 }
 
 fn with_storage(instance: &Instance, storage: &NewStorage) -> Instance {

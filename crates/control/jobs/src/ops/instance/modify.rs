@@ -154,12 +154,21 @@ enum Plan {
     Disks(Box<swap::Plan>),
 }
 
-/// Returns the command that a modification has planned, if its checks have ended and it changes no disk.
-pub fn planned(ctx: &Context) -> Option<Command> {
-    match ctx.recorded::<(Plan, Vec<Device>, Vec<(String, String)>)>("check").ok()?? {
-        (Plan::Configuration { instance, change }, ..) => Some(Command::ModifyInstance { instance, change }),
-        (Plan::Disks(_), ..) => None,
+impl Plan {
+    fn command(&self) -> Command {
+        match self {
+            Self::Configuration { instance, change } => {
+                Command::ModifyInstance { instance: *instance, change: change.clone() }
+            }
+            Self::Disks(plan) => plan.command(),
+        }
     }
+}
+
+/// Returns what a modification has yet to commit of its plan, if its checks have ended.
+pub fn uncommitted(ctx: &Context) -> Option<Vec<Command>> {
+    let (plan, ..) = ctx.recorded::<(Plan, Vec<Device>, Vec<(String, String)>)>("check").ok()??;
+    Some(if ctx.is_done("modify") || ctx.is_done("swap") { Vec::new() } else { vec![plan.command()] })
 }
 
 /// Returns the plan, the devices to hot-plug, and the summary of changes.
@@ -283,13 +292,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         None => Plan::Configuration { instance: instance.id, change: Box::new(change) },
     };
     // Catch a rejection before the guest loses a disk or memory.
-    let command = match &plan {
-        Plan::Disks(plan) => plan.command(),
-        Plan::Configuration { instance, change } => {
-            Command::ModifyInstance { instance: *instance, change: change.clone() }
-        }
-    };
-    crate::ops::preview_command(ctx, &state, command).map_err(|rejection| {
+    crate::ops::preview_command(ctx, &state, plan.command()).map_err(|rejection| {
         match super::nics::parameter_at_fault(&state, &next, &rejection) {
             // The request lists changes, so the NIC's index does not apply.
             Some(_) => Failure::from(rejection).at("nics"),

@@ -112,6 +112,9 @@ fn plan_in_order(
     if !plan.faults.is_empty() {
         return plan;
     }
+    plan.warnings.extend(rehearsal.into_iter().flat_map(|rehearsal| rehearsal.untried).map(|title| {
+        format!("It is not known yet whether the cluster can {title}, because that depends on an earlier change")
+    }));
     let losses = protection::preview_of_plan(&renamed, world, &operations);
     if !losses.is_empty()
         && let Some((index, failure)) = protection::refusal_of_plan(&renamed, world, &operations)

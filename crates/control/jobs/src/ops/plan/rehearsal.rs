@@ -1,27 +1,31 @@
 //! Runs the operations of a plan in a [scratch world](Scratch), so that their own checks refuse a file before its first
 //! change.
 //!
-//! The servers there have room for everything. An operation stops where it needs more of one, and the scratch state then lacks its effect. A refusal that may be due
-//! to such a gap is dropped: each operation checks again when it runs, but a wrong refusal would bar a good file.
+//! The servers there have room for everything. An operation stops where it needs more of one, and its plan is then
+//! applied in its place. Without a plan, the scratch state lacks its effect. A refusal that may be due to such a gap only
+//! marks its change as untried: each operation checks again when it runs, but a wrong refusal would bar a good file.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use configuration::Operation;
+use configuration::{Operation, text};
 use futures::FutureExt as _;
 use model::capabilities::StorageKind;
-use model::{AdminState, Command, ErrorReason, Group, Instance, InstanceChange, Job, JobStatus, Op, Provision, State};
+use model::{
+    AdminState, Command, ErrorReason, Group, Instance, InstanceChange, Job, JobStatus, Op, Provision, Secret, State,
+};
 use protocol::config::{Action, Change};
-use protocol::op::InstanceCreate;
+use protocol::op::{InstanceCreate, PoolAdd, PoolSetParams};
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure, FailureExt, Opcode};
 use serde_json::{Value, json};
 
 use super::CommandsOf;
-use super::scratch::{JOB, Scratch};
+use super::scratch::{JOB, Scratch, UNKNOWN_TO_PLAN};
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors;
 use crate::ops::instance::{create, modify};
+use crate::ops::pool::move_disk;
 use crate::ops::{check_submitted, dry_run, protection, resolve_names};
 use crate::world::World;
 
@@ -34,7 +38,7 @@ struct Attempt {
     is_without_secrets: bool,
     /// The instance that it has planned to create.
     planned: Option<Instance>,
-    /// What a modification of an instance has planned and not yet committed.
+    /// What any other opcode has planned and not yet committed.
     uncommitted: Option<Vec<Command>>,
 }
 
@@ -47,6 +51,8 @@ pub(super) struct Rehearsal<'a> {
     unsettled: BTreeSet<String>,
     /// The new instances whose checks have not ended, which the scratch state has without their disks and NICs.
     stand_ins: BTreeSet<String>,
+    /// Whether one of those changes may have ended the use of another object.
+    lacks_release: bool,
     lacks_pool: bool,
     /// Whether an address may have been given up that the scratch state still has in use.
     lacks_nics: bool,
@@ -54,6 +60,8 @@ pub(super) struct Rehearsal<'a> {
     has_allocated: bool,
     /// Whether a refusal counts even if it may be due to a gap.
     is_strict: bool,
+    /// The titles of the changes whose checks a gap has cut short.
+    pub untried: BTreeSet<String>,
 }
 
 impl<'a> Rehearsal<'a> {
@@ -66,10 +74,12 @@ impl<'a> Rehearsal<'a> {
             scratch,
             unsettled: BTreeSet::new(),
             stand_ins: BTreeSet::new(),
+            lacks_release: false,
             lacks_pool: false,
             lacks_nics: false,
             has_allocated: false,
             is_strict: false,
+            untried: BTreeSet::new(),
         }
     }
 
@@ -99,29 +109,41 @@ impl<'a> Rehearsal<'a> {
             {
                 Err(failure)
             }
-            Some(Err(_)) | None => Ok(()),
+            Some(Err(_)) | None => {
+                self.untried.insert(text::title(change));
+                Ok(())
+            }
         };
-        self.unsettled.extend(words(&change.name));
+        self.leave_gap(change);
         refusal
+    }
+
+    fn leave_gap(&mut self, change: &Change) {
+        self.unsettled.extend(words(&change.name));
+        self.lacks_release |= change.action != Action::Add;
     }
 
     fn check_opcode(&mut self, change: &Change, opcode: &Opcode) -> Result<(), Failure> {
         if matches!(opcode, Opcode::InstanceSetParams(op) if self.stand_ins.contains(&op.instance_name)) {
+            self.untried.insert(text::title(change));
             return Ok(());
         }
         let mut attempt = self.attempt(change, opcode);
         let mut refusal = self.refusal(change, opcode, &attempt);
         if refusal.is_none()
             && attempt.planned.is_none()
-            && let Some(blank) = without_images(opcode)
+            && let Some(blank) = with_stand_ins(opcode)
         {
             attempt = self.attempt(change, &blank);
             refusal = self.refusal(change, &blank, &attempt);
         }
+        if refusal.is_none() && matches!(attempt.outcome, Some(Err(_))) && change.references.is_empty() {
+            self.untried.insert(text::title(change));
+        }
         self.has_allocated |= matches!(opcode, Opcode::InstanceCreate(op) if op.pnode.is_none());
         // Also after a refusal, so that one mistake is reported once.
         if !matches!(attempt.outcome, Some(Ok(()))) && !self.assume(opcode, attempt) {
-            self.unsettled.extend(words(&change.name));
+            self.leave_gap(change);
         }
         refusal.map_or(Ok(()), Err)
     }
@@ -134,20 +156,24 @@ impl<'a> Rehearsal<'a> {
         let asks_for_room = asks_for_room(&self.scratch.state(), &opcode);
         self.scratch.set_asks_for_room(asks_for_room);
         self.scratch.edit(|state| state.jobs.insert(JOB, self.job(&opcode)));
-        let is_creation = matches!(opcode, Opcode::InstanceCreate(_));
-        let modified = if let Opcode::InstanceSetParams(op) = &opcode { Some(op.instance_name.clone()) } else { None };
-        let instance = || self.scratch.state().instance_by_name(modified.as_deref()?).cloned();
-        let before = instance();
         let ctx = Context::new(self.scratch.clone(), JOB, 0, Arc::default(), Arc::default());
-        let outcome = dry_run::execute(ctx.clone(), opcode).now_or_never();
+        let outcome = dry_run::execute(ctx.clone(), opcode.clone()).now_or_never();
         let outcome = match (self.scratch.take_gave_up(), outcome) {
             (true, _) | (_, None | Some(Err(Halt::Interrupted))) => None,
             (false, Some(Ok(_))) => Some(Ok(())),
             (false, Some(Err(Halt::Failed(failure)))) => Some(Err(failure)),
         };
-        let planned = if is_creation { create::planned(&ctx).ok().flatten() } else { None };
-        let command = before.as_ref().and_then(|_| modify::planned(&ctx));
-        let uncommitted = command.map(|command| if instance() == before { vec![command] } else { Vec::new() });
+        let (planned, uncommitted) = match opcode {
+            Opcode::InstanceCreate(_) => (create::planned(&ctx).ok().flatten(), None),
+            Opcode::InstanceSetParams(_) => (None, modify::uncommitted(&ctx)),
+            Opcode::InstanceMoveDisk(_) => (None, move_disk::uncommitted(&ctx)),
+            // It then only waits for the servers' access.
+            Opcode::PoolAdd(_) | Opcode::PoolSetParams(_) if ctx.is_done("commit") => {
+                self.scratch.open_ceph();
+                (None, Some(Vec::new()))
+            }
+            _ => (None, None),
+        };
         let is_without_secrets = self.scratch.is_checking_room();
         self.scratch.edit(|state| state.jobs.remove(&JOB));
         Attempt { outcome, is_without_secrets, planned, uncommitted }
@@ -244,7 +270,7 @@ impl<'a> Rehearsal<'a> {
     /// Returns whether an operation with these words may depend on a change that the scratch state lacks. A removal
     /// depends on whatever has used its object.
     fn depends_on_gap(&self, change: &Change, named: &BTreeSet<String>) -> bool {
-        !named.is_disjoint(&self.unsettled) || change.action == Action::Remove && !self.unsettled.is_empty()
+        !named.is_disjoint(&self.unsettled) || change.action == Action::Remove && self.lacks_release
     }
 
     /// Gives the scratch state the effect of an opcode that has not run to its end. Returns `false` if that is unknown.
@@ -329,23 +355,33 @@ fn asks_for_room(state: &State, opcode: &Opcode) -> bool {
         | Opcode::FirewallSetParams(_) => true,
         Opcode::InstanceSetParams(op) => is_known(&op.instance_name),
         Opcode::InstanceGrowDisk(op) => is_known(&op.instance_name),
+        Opcode::InstanceMoveDisk(op) => is_known(&op.instance_name),
         _ => false,
     }
 }
 
-/// Returns a creation with blank disks in place of its images, which only a server can read.
-fn without_images(opcode: &Opcode) -> Option<Opcode> {
-    let Opcode::InstanceCreate(op) = opcode else { return None };
-    if op.images().is_empty() {
-        return None;
-    }
-    let mut blank = InstanceCreate { no_install: true, ..InstanceCreate::clone(op) };
-    for disk in &mut blank.disks {
-        if disk.image.take().is_some() && disk.size == 0 {
-            (disk.size, blank.ignore_ipolicy) = (1, true);
+/// Returns the opcode without what only a server can read or judge: images, adopted volumes and the keys of Ceph. `None`
+/// if it has none of these.
+fn with_stand_ins(opcode: &Opcode) -> Option<Opcode> {
+    let mut blank = opcode.clone();
+    match &mut blank {
+        Opcode::InstanceCreate(op) => {
+            let InstanceCreate { disks, no_install, ignore_ipolicy, .. } = &mut **op;
+            for disk in disks.iter_mut().filter(|disk| disk.image.is_some() || disk.adopt.is_some()) {
+                (disk.image, disk.adopt, *no_install) = (None, None, true);
+                if disk.size == 0 {
+                    (disk.size, *ignore_ipolicy) = (1, true);
+                }
+            }
         }
+        Opcode::PoolAdd(PoolAdd { ceph, .. }) | Opcode::PoolSetParams(PoolSetParams { ceph, .. }) => {
+            for key in [&mut ceph.ceph_key, &mut ceph.ceph_guest_key].into_iter().flatten() {
+                *key = Secret::new(UNKNOWN_TO_PLAN.into());
+            }
+        }
+        _ => {}
     }
-    Some(Opcode::InstanceCreate(Box::new(blank)))
+    (blank != *opcode).then_some(blank)
 }
 
 /// Returns whether a refusal may concern a reference that stands in for a secret.

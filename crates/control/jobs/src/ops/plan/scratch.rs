@@ -8,10 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::{Applied, Command, JobId, NodeId, Proposal, Rejection, Secret, State, Timestamp, Uuid};
+use model::ceph::{Client, Phase};
+use model::{
+    AdminState, Applied, Command, Instance, JobId, NodeId, Proposal, Rejection, Secret, State, Timestamp, Uuid,
+};
 use parking_lot::Mutex;
 use protocol::Failure;
-use protocol::agent::{Call, CallError, Facts, Reply};
+use protocol::agent::{Call, CallError, CephCheck, Facts, FtSupport, LiveInstance, Reply};
 use protocol::health::PoolSpace;
 
 use crate::world::{Authority, ProposeError, Quorum, World};
@@ -21,6 +24,9 @@ const MTU: u16 = 1450;
 /// The free memory and space of each server, in MiB.
 const AMPLE_MIB: u64 = 1 << 32;
 const AMPLE_CPUS: u32 = 1 << 20;
+
+/// Stands in for a key of Ceph, and for the identity of a Ceph cluster that is not yet known.
+pub(super) const UNKNOWN_TO_PLAN: &str = "unknown";
 
 /// The job that holds the step records. No real job has this number.
 pub(super) const JOB: JobId = JobId(u64::MAX);
@@ -78,7 +84,17 @@ impl Scratch {
             && self.state().jobs.get(&JOB).is_some_and(|job| !job.ops.iter().any(is_checked))
     }
 
-    /// Returns the report of a server that meets every need.
+    /// Gives access to Ceph to the servers that newly need it, as they would get it by themselves.
+    pub fn open_ceph(&self) {
+        let open = || Client { addresses: [].into(), phase: Phase::Open, serial: 0, senders: [].into() };
+        self.edit(|state| {
+            for node in Vec::from_iter(state.nodes.keys().copied().filter(|node| state.needs_ceph(*node))) {
+                state.ceph.clients.entry(node).or_insert_with(open);
+            }
+        });
+    }
+
+    /// Returns the report of a server that meets every need, and runs the guests that it should.
     fn ample_facts(&self, node: NodeId) -> Facts {
         let (state, space) = (self.state(), PoolSpace { total_mib: AMPLE_MIB, free_mib: AMPLE_MIB });
         let pools = state.pools.values().map(|pool| {
@@ -87,7 +103,21 @@ impl Scratch {
                 if pool.excluded.contains(&node) { Err("it is excluded from the pool".into()) } else { Ok(space) },
             )
         });
+        let running = |it: &Instance| {
+            Some(LiveInstance {
+                run: it.run.filter(|_| it.primary == node && it.want == AdminState::Up)?,
+                instance: it.name.clone(),
+                memory_mib: state.memory_mib(it),
+                balloon_mib: 0,
+                vcpus: 1,
+                state: "running".into(),
+                checkpoint_age_ms: None,
+                guest: None,
+                qemu_outdated: None,
+            })
+        };
         Facts {
+            instances: state.instances.values().filter_map(running).collect(),
             memory_free_mib: AMPLE_MIB,
             disk_free_mib: AMPLE_MIB,
             mirror_free_mib: AMPLE_MIB,
@@ -128,6 +158,12 @@ impl World for Scratch {
             }
             Call::Ping if self.is_checking_room() => Ok(Reply::Done),
             Call::Facts { .. } if self.is_checking_room() => Ok(Reply::Facts(Box::new(self.ample_facts(node)))),
+            Call::CheckFt { .. } => Ok(Reply::FtSupport(FtSupport::default())),
+            Call::Replicas { .. } if self.is_checking_room() => Ok(Reply::Replicas(Vec::new())),
+            Call::CheckCeph { connection, .. } => {
+                let fsid = if connection.fsid.is_empty() { UNKNOWN_TO_PLAN.into() } else { connection.fsid };
+                Ok(Reply::Ceph(CephCheck { fsid, addresses: [].into() }))
+            }
             Call::CheckNetwork { .. } => Ok(Reply::Mtu(MTU)),
             Call::ProbeAddresses { .. } => Ok(Reply::Holders(BTreeMap::new())),
             _ => pending().await,
@@ -168,7 +204,7 @@ impl World for Scratch {
 
     /// The checks only pass a value on to a server, so the reference will do.
     fn reveal(&self, secret: &Secret) -> Result<String, Failure> {
-        if self.is_checking_room() { Ok(secret.0.clone()) } else { Err(self.give_up()) }
+        if self.is_checking_room() || secret.0 == UNKNOWN_TO_PLAN { Ok(secret.0.clone()) } else { Err(self.give_up()) }
     }
 
     async fn new_key(&self) -> Result<Uuid, Failure> {

@@ -56,6 +56,16 @@ pub async fn run(ctx: &Context, op: InstanceMoveDisk) -> Result<(), Halt> {
     Ok(())
 }
 
+/// Returns commands that have the effect of a move, if its checks have ended.
+pub fn uncommitted(ctx: &Context) -> Option<Vec<Command>> {
+    if let Some(plan) = ctx.recorded::<Option<convert::Plan>>(CONVERSION).ok()? {
+        return Some(plan.iter().map(convert::Plan::outcome).collect());
+    }
+    let Plan { disks, to, .. } = ctx.recorded("check").ok()??;
+    let steps = |disk| [PoolChange::BeginMove { disk, pool: to.id }, PoolChange::EndMove { disk, pool: to.id }];
+    Some(disks.into_iter().flat_map(steps).map(Command::Pool).collect())
+}
+
 fn involves_ceph(state: &State, op: &InstanceMoveDisk) -> bool {
     state.instance_by_name(&op.instance_name).is_some_and(|instance| instance.disk_template.is_in_ceph())
         || state.find_pool(&op.pool).is_ok_and(|pool| pool.ceph_pool().is_some())
