@@ -18,6 +18,7 @@ const MAX_NICS: usize = 8;
 pub fn resolve_automatic_addresses(op: &mut Opcode) {
     let nics: Vec<&mut NicRequest> = match op {
         Opcode::InstanceCreate(op) => op.nics.iter_mut().collect(),
+        Opcode::InstanceClone(op) => op.nics.iter_mut().flatten().collect(),
         Opcode::InstanceMultiAlloc(op) => op.instances.iter_mut().flat_map(|op| &mut op.nics).collect(),
         Opcode::InstanceSetParams(op) => op.nics.iter_mut().map(|change| &mut change.nic).collect(),
         _ => return,
@@ -164,13 +165,15 @@ mod tests {
             (json!({"ip": "10.0.0.9", "network": "lan"}), json!("10.0.0.9")),
         ] {
             let change = json!({"action": "add", "index": -1, "nic": nic});
-            for (id, nic, pointer) in
-                [("OP_INSTANCE_CREATE", &nic, "/nics/0/ip"), ("OP_INSTANCE_SET_PARAMS", &change, "/nics/0/nic/ip")]
-            {
-                let mut op: Opcode =
-                    serde_json::from_value(json!({"OP_ID": id, "instance_name": "vm1", "nics": [nic]})).unwrap();
+            for (mut op, pointer) in [
+                (json!({"OP_ID": "OP_INSTANCE_CREATE", "nics": [nic]}), "/nics/0/ip"),
+                (json!({"OP_ID": "OP_INSTANCE_CLONE", "source_name": "vm0", "nics": [nic]}), "/nics/0/ip"),
+                (json!({"OP_ID": "OP_INSTANCE_SET_PARAMS", "nics": [change]}), "/nics/0/nic/ip"),
+            ] {
+                op["instance_name"] = json!("vm1");
+                let mut op: Opcode = serde_json::from_value(op).unwrap();
                 resolve_automatic_addresses(&mut op);
-                assert_eq!(json!(op).pointer(pointer), Some(&expected), "{id}: {nic}");
+                assert_eq!(json!(op).pointer(pointer), Some(&expected), "{}: {nic}", op.id());
             }
         }
     }
