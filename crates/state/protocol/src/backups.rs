@@ -16,8 +16,10 @@ use crate::{ErrorCode, Failure};
 
 /// The region of a new S3 target if the user names none. Most servers other than Amazon's accept it.
 pub const DEFAULT_S3_REGION: &str = "us-east-1";
-/// The directory of a new target on a removable disk, a share or an SFTP server if the user names none.
-pub const DEFAULT_DIRECTORY: &str = "cardume";
+/// The directory of a new target on a removable disk if the user names none.
+pub const DEFAULT_DISK_DIRECTORY: &str = "/cardume";
+/// The same on a share or an SFTP server, where it is relative.
+pub const DEFAULT_DIRECTORY: &str = DEFAULT_DISK_DIRECTORY.split_at(1).1;
 
 /// Minimum length of an abbreviated ID.
 const MIN_ID_LENGTH: usize = 8;

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use model::backup::{Location, Login, Repository, Share, ShareProtocol};
-use protocol::backups::{DEFAULT_DIRECTORY, DEFAULT_S3_REGION, HostKey};
+use protocol::backups::{DEFAULT_DIRECTORY, DEFAULT_DISK_DIRECTORY, DEFAULT_S3_REGION, HostKey};
 use protocol::operation::Operation::Request;
 use protocol::wire::RequestId;
 use protocol::wire::requests::{AddBackupTarget, CheckTargetKey, ModifyBackupTarget};
@@ -65,8 +65,11 @@ const NODE: Field =
     field("node", "Server", Object(Source::Servers)).sets(location!(Node.node)).option("--node").current("node");
 const ANY_NODE: Field = NODE.optional("All: the same storage is mounted on each");
 const DISK: Field = field("disk", "UUID of the file system", Text).sets(location!(Node.disk)).current("disk");
-const ON_DISK: Field =
-    field("directory", "Directory", Text).sets(location!(Node.path)).current("path").default("/cardume").advanced();
+const ON_DISK: Field = field("directory", "Directory", Text)
+    .sets(location!(Node.path))
+    .current("path")
+    .default(DEFAULT_DISK_DIRECTORY)
+    .advanced();
 
 const HOST: Field = field("host", "", Hidden).sets(location!(Sftp.host));
 const PORT: Field = field("port", "", Hidden).default("22");
