@@ -64,6 +64,9 @@ pub fn of(
             warnings: Vec::from_iter(doubts::of_creation(op).into_iter().map(|doubt| doubt + ".")),
             ..Preview::default()
         },
+        Opcode::NodeAdd(op) => {
+            Preview { warnings: Vec::from_iter(super::node::doubt_about_link(state, op)), ..Preview::default() }
+        }
         Opcode::ClusterUpgrade(op) => super::cluster::upgrade::preview(state, hosts, op)?,
         Opcode::NodeMaintenance(op) if op.on => super::node::maintenance::preview(state, hosts, &op.node_name)?,
         Opcode::StandbyAdd(op) => standby::add::preview(state, op),
@@ -172,7 +175,6 @@ pub fn of(
         | Opcode::NetworkRemove(_)
         | Opcode::NetworkRename(_)
         | Opcode::NetworkSetParams(_)
-        | Opcode::NodeAdd(_)
         | Opcode::NodeEvacuate(_)
         | Opcode::NodeMaintenance(_)
         | Opcode::NodeMigrate(_)

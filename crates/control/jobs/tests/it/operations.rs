@@ -329,6 +329,29 @@ fn an_instance_is_changed() {
 }
 
 #[test]
+fn the_preview_warns_of_a_server_that_is_not_on_the_replication_network_of_the_others() {
+    let linked = model::State::clone(&Lab::new().state());
+    let mut unlinked = linked.clone();
+    unlinked.nodes.values_mut().for_each(|node| node.secondary_ip = node.primary_ip);
+    for (state, mut op, expected) in [
+        (&linked, json!({}), Some("node05 gets no replication address")),
+        (&linked, json!({"secondary_ip": "10.1.0.9"}), None),
+        (&linked, json!({"secondary_ip": "10.0.0.9"}), None),
+        (&linked, json!({"vm_capable": false}), None),
+        (&linked, json!({"readd": true}), None),
+        (&unlinked, json!({}), None),
+        (&unlinked, json!({"secondary_ip": "10.0.0.9"}), None),
+        (&unlinked, json!({"secondary_ip": "10.1.0.9"}), Some("No other server has a replication address")),
+    ] {
+        op["node_name"] = json!("node05");
+        op["primary_ip"] = json!("10.0.0.9");
+        let add = Opcode::NodeAdd(serde_json::from_value(op.clone()).unwrap());
+        let preview = jobs::ops::preview::of(state, &Default::default(), &add, &[], Default::default()).unwrap();
+        assert_eq!(preview.warnings.first().and_then(|text| text.split(',').next()), expected, "{op}");
+    }
+}
+
+#[test]
 fn a_node_is_added_by_its_token_and_removed() {
     let lab = Lab::new();
     let id = lab.submit(node_add("node05"));

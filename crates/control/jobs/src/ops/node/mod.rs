@@ -64,6 +64,28 @@ pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Option<SubmittedJobs>, Ha
     admit(ctx, op, change).await.map(|()| None)
 }
 
+/// Returns a warning if a new server would be on another replication network than the others. It is no refusal, because
+/// a third server can't be on the cable between two. To give it its primary address says that this is meant.
+pub fn doubt_about_link(state: &State, op: &NodeAdd) -> Option<String> {
+    if op.readd || !op.vm_capable {
+        return None;
+    }
+    let name = &op.node_name;
+    let linked = state.nodes.values().find(|node| node.vm_capable && node.has_secondary_network());
+    match (op.secondary_ip, linked) {
+        (None, Some(other)) => Some(format!(
+            "{name} gets no replication address, although {} has {}. Its replication and migrations will use the \
+             primary network, unless you give it one with --secondary-ip.",
+            other.name, other.secondary_ip
+        )),
+        (Some(address), None) if op.primary_ip.is_some_and(|primary| primary != address) => Some(format!(
+            "No other server has a replication address, so {name} will reach none of them from {address}, and will use \
+             the primary network."
+        )),
+        _ => None,
+    }
+}
+
 /// Issues a join token, waits for the machine to join, and applies `change` to the new node.
 pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<(), Halt> {
     let minutes = op.join_minutes.unwrap_or(DEFAULT_JOIN_MINUTES);
