@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::backup::BackupChange;
 use model::fill::{FillChange, FillProgress};
 use model::rewind::{ReplicaEvent, ReplicasReport};
-use model::{Command, Timestamp};
+use model::{Command, Timestamp, Uuid};
 use protocol::Opcode;
 use protocol::op::{BackupCancelRestore, BackupFinishRestore, ImageSource, InstanceCreate};
 use serde_json::json;
@@ -14,7 +14,7 @@ use crate::backups::{backed_up, restore};
 use crate::disks::mirrored;
 use crate::interruption::{Case, case, succeeds};
 use crate::lab::Lab;
-use crate::operations::{guest, shutdown};
+use crate::operations::{guest, remove, shutdown};
 
 fn in_place() -> Opcode {
     restore(json!({"replace": true, "start_now": true}))
@@ -154,5 +154,23 @@ fn an_import_starts_at_once_only_on_the_mirror_and_if_it_is_to_start() {
     ] {
         let refusal = lab.run(Opcode::InstanceCreate(Box::new(op))).unwrap_err();
         assert!(refusal.text.contains(words), "{refusal}");
+    }
+}
+
+#[test]
+fn only_a_guest_that_starts_at_once_does_not_wait_for_its_mark() {
+    for start_now in [false, true] {
+        let lab = Lab::after(backed_up);
+        lab.run(remove("vm1", false)).unwrap();
+        let stored = lab.machine(1).repository;
+        stored.lock().iter_mut().for_each(|(backup, _)| backup.cluster_id = Some(Uuid::max()));
+        lab.take_journal();
+        lab.run(restore(json!({
+            "source_is_off": true, "start": true, "start_now": start_now, "pnode": "node01", "snode": "node02"
+        })))
+        .unwrap();
+        let journal = lab.take_journal();
+        let position = |call| journal.iter().position(|line| line.split(' ').nth(1) == Some(call)).expect(call);
+        assert_eq!(position("start") < position("MarkPromotions"), start_now, "{journal:?}");
     }
 }

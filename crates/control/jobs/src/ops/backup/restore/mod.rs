@@ -121,18 +121,23 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<RestoredBackup,
     if plan.brings_back() {
         promote::learn_marks(ctx, &op.target).await?;
     }
-    if op.source_is_off {
-        promote::claim(ctx, plan.instance.id, &plan.backup).await?;
-    }
+    let is_claimed = op.source_is_off && promote::claim(ctx, plan.instance.id, &plan.backup).await?;
     // The job for the site starts it, once it has overruled the mark of the lost cluster.
-    if plan.instance.want == AdminState::Up && !(op.recovery && op.start_now) {
-        let started = start(ctx, name).await.caught()?;
-        // A failure has no result, so only its text can tell the audit trail which backup it was.
-        let backup = repository::describe(&plan.backup);
-        started.map_err(|why| {
-            Failure::failed(format!("Instance '{name}' is restored from {backup}, but not running: {}", why.text))
-        })?;
+    let starts = plan.instance.want == AdminState::Up && !(op.recovery && op.start_now);
+    // A guest that starts at once needs only to read the target, so it does not wait for a write there (Y12).
+    let is_marked_later = starts && op.start_now;
+    if is_claimed && !is_marked_later {
+        promote::mark_claim(ctx, plan.instance.id).await?;
     }
+    let started = if starts { start(ctx, name).await.caught()? } else { Ok(()) };
+    if is_claimed && is_marked_later {
+        promote::mark_claim(ctx, plan.instance.id).await?;
+    }
+    // A failure has no result, so only its text can tell the audit trail which backup it was.
+    let backup = repository::describe(&plan.backup);
+    started.map_err(|why| {
+        Failure::failed(format!("Instance '{name}' is restored from {backup}, but not running: {}", why.text))
+    })?;
     Ok(result)
 }
 

@@ -211,8 +211,8 @@ fn promotion(state: &State, id: InstanceId, at: Timestamp) -> Result<Command, Fa
 }
 
 /// Promotes an instance that was just restored from another cluster's backup. That overrules no other mark than the one
-/// under which the backup was made.
-pub async fn claim(ctx: &Context, id: InstanceId, backup: &BackupEntry) -> Result<(), Halt> {
+/// under which the backup was made. Returns whether it has, and [`mark_claim`] must follow.
+pub async fn claim(ctx: &Context, id: InstanceId, backup: &BackupEntry) -> Result<bool, Halt> {
     if !ctx.is_done(CLAIM) {
         let state = ctx.state();
         let is_later = |rival: &Promotion| match Some(rival.site.id) == backup.cluster_id {
@@ -220,15 +220,18 @@ pub async fn claim(ctx: &Context, id: InstanceId, backup: &BackupEntry) -> Resul
             false => rival.number >= backup.site.promotion,
         };
         if !state.sites.restored.contains_key(&id) {
-            return Ok(());
+            return Ok(false);
         }
         if let Some(site) = state.sites.rival(id).filter(|rival| is_later(rival)).map(|rival| &rival.site.name) {
-            return ctx
-                .warn(format!("Cluster '{site}' has promoted the instance since this backup, and keeps it"))
-                .await;
+            ctx.warn(format!("Cluster '{site}' has promoted the instance since this backup, and keeps it")).await?;
+            return Ok(false);
         }
         ctx.commit(CLAIM, vec![promotion(&state, id, ctx.now())?]).await?;
     }
+    Ok(true)
+}
+
+pub async fn mark_claim(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
     let ids = [id];
     ctx.step("claim-marked", || leave_marks(ctx, &ids)).await
 }
