@@ -42,6 +42,11 @@ fn an_address_is_given_out_once_and_a_later_conflict_is_named() {
     cluster.ok("node01", &format!("{ADD_CHECKED} 0:ip=pool,network=lan a && {ADD_CHECKED} 0:ip=10.0.0.50 b"));
     assert_eq!(cluster.table("node01", "instance", "nic.ip/0"), [["10.0.0.3"], ["10.0.0.50"]]);
 
+    let rename = |address| format!("cardume cluster rename -f --master-ip={address} cluster01");
+    cluster.fails(&rename("10.0.0.50"), &["in use by instance 'b'"]);
+    cluster.fails(&rename("10.0.0.1"), &["in use by the gateway of network 'lan'"]);
+    cluster.fails(&rename("10.0.0.2"), &[&format!("MAC address {mac} on br0")]);
+
     let modify = "cardume instance modify --net 0:modify,ip";
     cluster.fails(&format!("{modify}=10.0.0.7 b"), &["in use by node 'witness'"]);
     cluster.ok("node01", &format!("{modify}=10.0.0.7 --no-ip-check b"));

@@ -26,6 +26,7 @@ use protocol::{ErrorCode, Failure};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::{ft, policy, private};
+use crate::ops::instance::addresses;
 use crate::ops::instance::create::check_memory_bounds;
 use crate::ops::instance::modify::{checked, overlay};
 use crate::ops::network::checked_mac_prefix;
@@ -184,6 +185,9 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<String, Halt> {
                 let text =
                     format!("The given cluster IP address ({new}) is already in use, or is not valid as a master IP");
                 return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
+            }
+            if new != cluster.address {
+                addresses::check_master_ip(ctx, &state, new).await?;
             }
             Ok((cluster.address, new))
         })

@@ -1,12 +1,12 @@
-//! Keeps a NIC from getting an IPv4 address that the cluster or another machine has. The state machine rejects those of
-//! other NICs and of services by itself.
+//! Keeps a NIC or the master from getting an IPv4 address that the cluster or another machine has. The state machine
+//! rejects those of services by itself, and for a NIC those of other NICs.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use model::network::{Network, POOL};
 use model::params::untagged_lan;
-use model::{Instance, Level, NetworkId, Nic, Params, State};
+use model::{Instance, Level, NetworkId, Nic, NodeId, Params, State};
 use protocol::agent::{AddressHolders, calls};
 use protocol::{ErrorCode, Failure};
 
@@ -85,13 +85,39 @@ async fn holder(
     if let Some(network) = state.networks.values().find(is_its_gateway) {
         return Ok(Some(format!("the gateway of network '{}'", network.name)));
     }
-    let macs = probe(ctx, state, instance, lan, vec![address]).await?.remove(&address).unwrap_or_default();
+    let macs = probe(ctx, state, instance.primary, lan, vec![address]).await?.remove(&address).unwrap_or_default();
     // The guest may already use the address that is now recorded.
     let other = macs.into_iter().find(|mac| before.iter().all(|nic| nic.mac != *mac));
-    Ok(other.map(|mac| match state.instances.values().find(|other| other.nics.iter().any(|nic| nic.mac == mac)) {
-        Some(other) => format!("instance '{}'", other.name),
+    Ok(other.map(|mac| describe(state, &mac, lan)))
+}
+
+/// Refuses a new master IP that an instance, a gateway or another machine has.
+pub async fn check_master_ip(ctx: &Context, state: &State, address: Ipv4Addr) -> Result<(), Halt> {
+    let (Some(cluster), Some(term), true) = (&state.cluster, state.master_term, state.level >= Level::NETWORK_PROBES)
+    else {
+        return Ok(());
+    };
+    let instance = state.instances.values().find(|it| it.nics.iter().any(|nic| nic.ipv4() == Some(address)));
+    let network = state.networks.values().find(|it| it.settings.gateway == Some(address));
+    let holder = match (instance, network) {
+        (Some(instance), _) => format!("instance '{}'", instance.name),
+        (None, Some(network)) => format!("the gateway of network '{}'", network.name),
+        (None, None) => {
+            let lan = (cluster.netdev.clone(), None);
+            let holders = probe(ctx, state, term.node, &lan, vec![address]).await?;
+            let Some(mac) = holders.values().flatten().next() else { return Ok(()) };
+            describe(state, mac, &lan)
+        }
+    };
+    let text = format!("IP address {address} is in use by {holder}. Nothing was changed; choose another master IP");
+    Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into())
+}
+
+fn describe(state: &State, mac: &str, lan: &Lan) -> String {
+    match state.instances.values().find(|instance| instance.nics.iter().any(|nic| nic.mac == mac)) {
+        Some(instance) => format!("instance '{}'", instance.name),
         None => format!("the machine with MAC address {mac:.17} on {}", lan.0),
-    }))
+    }
 }
 
 /// Returns the addresses in use among those that a pool would give out next.
@@ -110,7 +136,7 @@ async fn used_in_pool(
     let Some(lan) = lan.filter(|_| !candidates.is_empty()) else { return Ok(used.into_iter().collect()) };
     let (mut answering, mut spare) = (Vec::new(), 0);
     for batch in candidates.chunks(BATCH_SIZE) {
-        let holders = probe(ctx, state, instance, lan, batch.to_vec()).await?;
+        let holders = probe(ctx, state, instance.primary, lan, batch.to_vec()).await?;
         spare += batch.iter().filter(|address| !holders.contains_key(address)).count();
         answering.extend(holders.into_keys());
         if spare >= SPARE_ADDRESSES {
@@ -131,22 +157,22 @@ async fn used_in_pool(
     Ok(used.into_iter().collect())
 }
 
-/// Asks from the primary node. If that can't, the servers name a conflict later.
+/// Asks from a node. If that can't, the servers name a conflict later.
 async fn probe(
     ctx: &Context,
     state: &State,
-    instance: &Instance,
+    node: NodeId,
     (bridge, vlan): &Lan,
     addresses: Vec<Ipv4Addr>,
 ) -> Result<AddressHolders, Halt> {
     let call = calls::ProbeAddresses { bridge: bridge.clone(), vlan: *vlan, addresses };
-    let why = match ctx.call(instance.primary, call).retry_briefly().raw_reply().await {
+    let why = match ctx.call(node, call).retry_briefly().raw_reply().await {
         Ok(holders) => return Ok(holders),
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         Err(CallError::Failed(failure)) => failure.text,
         Err(CallError::Unreachable(why)) => why,
     };
-    let node = state.node_name(instance.primary);
+    let node = state.node_name(node);
     ctx.warn(format!("Node '{node}' could not check whether the IP address is in use: {why}")).await?;
     Ok(AddressHolders::new())
 }

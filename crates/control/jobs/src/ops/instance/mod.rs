@@ -1,6 +1,6 @@
 //! Starting, stopping and restarting instances.
 
-mod addresses;
+pub(super) mod addresses;
 pub mod boot_test;
 mod cdroms;
 pub(super) mod cloud_init;
