@@ -29,7 +29,6 @@ node_rpcs! {
     /// cannot be resolved is empty.
     ["resolve_paths", ReadOnly -> Paths(Vec<String>)]
     ResolvePaths {
-        /// The paths.
         paths: Vec<String>,
     },
     /// Returns the node's own network settings, as defaults for a guest with a static address.
@@ -84,7 +83,6 @@ node_rpcs! {
     /// Checks that the node could create this instance.
     ["check_instance", ReadOnly -> Done]
     CheckInstance {
-        /// The instance.
         spec: Box<InstanceSpec>,
         /// Whether the OS scripts will be run.
         install: bool,
@@ -127,7 +125,6 @@ node_rpcs! {
         drives: Vec<crate::drives::Drive>,
         /// The UUID of the new file system.
         file_system: Uuid,
-        /// Its label.
         label: String,
     },
     /// Finds out how a drive can replace a failed member of arrays.
@@ -162,7 +159,6 @@ node_rpcs! {
     RollBackImage {
         /// The opcode that it is for.
         owner: super::TaskOwner,
-        /// The disk.
         disk: Box<DiskRef>,
         /// The run of the host attachment.
         run: RunId,
@@ -173,9 +169,7 @@ node_rpcs! {
     /// Copies this node's replica to a pool for about a second. It is repeated until no MiB are left.
     ["move_replica", Mutating -> Mib(u64)]
     MoveReplica {
-        /// The disk.
         disk: Box<DiskRef>,
-        /// The pool.
         to: Pool,
         /// Whether the replica switches to the copy in the end.
         finish: bool,
@@ -188,7 +182,6 @@ node_rpcs! {
     MeasureVolume {
         /// `/dev/<volume group>`.
         volumes: String,
-        /// Its name.
         name: String,
     },
     /// Grows a disk, or this node's replica of a mirrored disk.
@@ -214,7 +207,6 @@ node_rpcs! {
     NotifyResize {
         /// Name of the hypervisor.
         hypervisor: String,
-        /// Its run.
         run: RunId,
         /// The disk, with its new size.
         disk: DiskRef,
@@ -223,7 +215,6 @@ node_rpcs! {
     /// the paths in the order of the disks.
     ["attach_disks", Mutating -> Paths(Vec<String>)]
     AttachDisks {
-        /// The disks.
         disks: Vec<DiskRef>,
         /// The run; `None` where they are not mirrored.
         run: Option<RunId>,
@@ -231,9 +222,7 @@ node_rpcs! {
     /// Reverses [`Call::AttachDisks`]. Mirrored disks are closed cleanly and can then be disowned.
     ["detach_disks", Mutating -> Done]
     DetachDisks {
-        /// The disks.
         disks: Vec<DiskRef>,
-        /// The run.
         run: Option<RunId>,
         /// Detach them even if they are open.
         force: bool,
@@ -262,7 +251,6 @@ node_rpcs! {
     RunCopyTask {
         /// The opcode that the copy is for.
         owner: super::TaskOwner,
-        /// The copy.
         task: Box<super::CopyTask>,
     },
     /// Returns the status of this node's replicas.
@@ -275,7 +263,6 @@ node_rpcs! {
     /// running. [`Call::Replicas`] reports its progress.
     ["verify_disk", Mutating -> Done]
     VerifyDisk {
-        /// The disk.
         disk: DiskId,
         /// Copy what differs from this node's replica to the others.
         repair: bool,
@@ -283,7 +270,6 @@ node_rpcs! {
     /// As [`Call::VerifyDisk`]; what differs is copied from one replica to all others.
     ["repair_disk", Mutating -> Done]
     RepairDisk {
-        /// The disk.
         disk: DiskId,
         /// The node whose replica is authoritative.
         from: NodeId,
@@ -291,7 +277,6 @@ node_rpcs! {
     /// As [`Call::VerifyDisk`]; what the kept digests show to be damaged is copied from an intact replica.
     ["self_repair_disk", Mutating -> Done]
     SelfRepairDisk {
-        /// The disk.
         disk: DiskId,
         /// The nodes whose replicas may be overwritten.
         nodes: Vec<NodeId>,
@@ -314,7 +299,6 @@ node_rpcs! {
         /// The script to run.
         #[serde(default)]
         script: OsScript,
-        /// The instance.
         spec: Box<InstanceSpec>,
         /// The run in which its disks are attached meanwhile, if they are mirrored: as by [`Call::AttachDisks`], and
         /// not detached afterwards.
@@ -323,7 +307,6 @@ node_rpcs! {
     /// Starts an instance, or resumes or wakes the guest of that run. Returns when it runs.
     ["start", Mutating -> Done]
     Start {
-        /// The instance.
         spec: Box<InstanceSpec>,
         /// The run that was committed for it.
         run: RunId,
@@ -334,7 +317,6 @@ node_rpcs! {
     /// resumes it once its run owns the instance.
     ["stand_by", Mutating -> Done]
     StandBy {
-        /// The instance.
         spec: Box<InstanceSpec>,
         /// The run that [`model::Command::StandBy`] answered.
         run: RunId,
@@ -348,7 +330,6 @@ node_rpcs! {
         instance: String,
         /// Instance ID, used to find the resources created for it.
         id: InstanceId,
-        /// Its run.
         run: RunId,
         /// Seconds to wait for a clean shutdown; 0 stops the guest immediately.
         timeout: u32,
@@ -366,13 +347,11 @@ node_rpcs! {
     QueryRun {
         /// Name of the hypervisor.
         hypervisor: String,
-        /// The run.
         run: RunId,
     },
     /// Returns the virtual hardware of those runs of which this node has a record.
     ["query_hardware", ReadOnly -> Hardware(Vec<(RunId, super::Hardware)>)]
     QueryHardware {
-        /// The runs.
         runs: Vec<RunId>,
     },
     /// Returns the load of this node's guests, as far as it has been sampled.
@@ -381,7 +360,6 @@ node_rpcs! {
     /// Returns the file systems that guest agents have last reported. It asks no guest.
     ["guest_file_systems", ReadOnly -> FileSystems(std::collections::BTreeMap<RunId, Vec<GuestFileSystem>>), since: GUEST_USAGE]
     GuestFileSystems {
-        /// The runs.
         runs: Vec<RunId>,
     },
     /// Returns the bytes that disks take on this node. Omits those that it can't measure at once.
@@ -396,11 +374,9 @@ node_rpcs! {
     /// Creates the destination VM of a migration (protocol, H2): paused, waiting for memory, with its disks on standby.
     ["receive", Mutating -> Done]
     Receive {
-        /// The instance.
         spec: Box<InstanceSpec>,
         /// The run that the migration prepared.
         run: RunId,
-        /// The migration.
         migration: Uuid,
         /// The source's versioned machine type, from [`LiveRun::machine`].
         machine: String,
@@ -412,9 +388,7 @@ node_rpcs! {
         hypervisor: String,
         /// Name, for messages.
         instance: String,
-        /// Its run.
         run: RunId,
-        /// The migration.
         migration: Uuid,
         /// The destination.
         to: NodeId,
@@ -430,7 +404,6 @@ node_rpcs! {
         hypervisor: String,
         /// The run at the source.
         run: RunId,
-        /// The migration.
         migration: Uuid,
         /// Milliseconds.
         wait_ms: u64,
@@ -438,9 +411,7 @@ node_rpcs! {
     /// Closes the run's disks for a migration (H4): all that was acknowledged is on all members and flushed.
     ["quiesce", Mutating -> Done]
     Quiesce {
-        /// The migration.
         migration: Uuid,
-        /// The disks.
         disks: Vec<DiskId>,
     },
     /// Redirects the guest's Ethernet frames to the destination, where they are queued until it runs (H4).
@@ -455,7 +426,6 @@ node_rpcs! {
     /// announces it on the network (H6, H7).
     ["continue", Mutating -> Done]
     ResumeOnTarget {
-        /// Hypervisor.
         hypervisor: String,
         /// Name, for messages.
         instance: String,
@@ -474,7 +444,6 @@ node_rpcs! {
         hypervisor: String,
         /// Name, for messages.
         instance: String,
-        /// Its run.
         run: RunId,
         /// The migration that was cancelled.
         migration: Uuid,
@@ -488,15 +457,12 @@ node_rpcs! {
         hypervisor: String,
         /// Name, for messages.
         instance: String,
-        /// Its run.
         run: RunId,
     },
     /// Adds, removes or reconnects devices of a running guest to match its configuration.
     ["hotplug", Mutating -> Done]
     Hotplug {
-        /// The instance.
         spec: Box<InstanceSpec>,
-        /// Its run.
         run: RunId,
         /// The devices to update.
         devices: Vec<Device>,
@@ -506,9 +472,7 @@ node_rpcs! {
     Balloon {
         /// Name of the hypervisor.
         hypervisor: String,
-        /// Its run.
         run: RunId,
-        /// MiB.
         memory_mib: u64,
     },
     /// Allows out-of-sync kernel DRBD replicas to be overwritten, discarding their data.
@@ -520,7 +484,6 @@ node_rpcs! {
     /// Takes down the master IP.
     ["address_down", Mutating -> Done]
     AddressDown {
-        /// Address.
         address: Ipv4Addr,
         /// Prefix length.
         netmask: u8,
@@ -545,7 +508,6 @@ node_rpcs! {
     RunHooks {
         /// Directory names without the phase, such as `instance-start`.
         names: Vec<String>,
-        /// The phase.
         phase: HookPhase,
         /// The hooks' environment.
         variables: Variables,
@@ -579,7 +541,6 @@ node_rpcs! {
         copy: Uuid,
         /// Where the part before ended, bytes.
         offset: u64,
-        /// The part.
         part: FilePart,
     },
     /// Completes an export whose disks are in its directory: writes its configuration and removes the disks of an older
@@ -590,7 +551,6 @@ node_rpcs! {
         name: String,
         /// Its configuration, JSON.
         config: String,
-        /// Its disks.
         keep: Vec<DiskId>,
     },
     /// Returns the configuration of an export: its `config.json`, or else Ganeti's `config.ini`.
@@ -626,7 +586,6 @@ node_rpcs! {
     /// Takes a snapshot that the state has announced, of disks that this node serves.
     ["cut_snapshot", Mutating -> Cut(super::CutResult)]
     CutSnapshot {
-        /// The snapshot.
         snapshot: model::SnapshotId,
         /// The mirrored disks of its instance: all, or none if they are in Ceph.
         disks: Vec<DiskId>,
@@ -655,9 +614,7 @@ node_rpcs! {
     /// Returns where captured disks can be read on this node. Fails if the capture has not stayed intact.
     ["open_capture", ReadOnly -> Sources(Vec<super::CaptureSource>)]
     OpenCapture {
-        /// The capture.
         capture: super::CaptureRef,
-        /// The disks.
         disks: Vec<DiskId>,
     },
     /// Reverses [`Call::BeginCapture`].
@@ -680,7 +637,6 @@ node_rpcs! {
     /// Returns the parts of a range in which this node's copy of a snapshot may have data.
     ["map_snapshot", ReadOnly -> Ranges(Vec<(u64, u64)>)]
     MapSnapshot {
-        /// The snapshot.
         snapshot: model::SnapshotId,
         /// One of its disks.
         disk: DiskId,
@@ -693,7 +649,6 @@ node_rpcs! {
     // Not read-only, for the reason of `DigestDisk`.
     ["digest_snapshot", Mutating -> Digest([u8; 32])]
     DigestSnapshot {
-        /// The snapshot.
         snapshot: model::SnapshotId,
         /// One of its disks.
         disk: DiskId,
@@ -733,7 +688,6 @@ node_rpcs! {
     /// Opens the files from [`Self::PinImages`], and returns them as this node finds them now, without their server.
     ["check_source_files", ReadOnly -> SourceFiles(Box<model::fill::SourceFiles>), since: FILLED_DISKS]
     CheckSourceFiles {
-        /// The files.
         source: Box<model::fill::SourceFiles>,
     },
     /// Checks that the node has what [`super::ImageTask::Convert`] needs.
@@ -762,7 +716,6 @@ node_rpcs! {
     /// Lists the backups in a repository, in the order in which they were made.
     ["list_backups", ReadOnly -> Backups(Vec<crate::backups::BackupEntry>)]
     ListBackups {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// If the repository has known damage, find the backups of this instance that it affects. That takes longer.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -778,7 +731,6 @@ node_rpcs! {
     /// Returns the last list of instances that each cluster has stored in a repository.
     ["read_instance_lists", ReadOnly -> InstanceLists(Vec<model::instance_list::InstanceList>), since: SITE_RECOVERY]
     ReadInstanceLists {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// Ignore the lists from after this second since 1970.
         until: Option<u64>,
@@ -786,29 +738,23 @@ node_rpcs! {
     /// Stores the cluster's list of instances in a repository, unless its last one there says the same.
     ["write_instance_list", Mutating -> Done, since: SITE_RECOVERY]
     WriteInstanceList {
-        /// The repository.
         repository: Box<model::backup::Repository>,
-        /// The list.
         list: Box<model::instance_list::InstanceList>,
     },
     /// Returns the marks of promotions in a repository: the last one of each cluster for each instance.
     ["list_promotions", ReadOnly -> Promotions(Vec<model::standby::Promotion>)]
     ListPromotions {
-        /// The repository.
         repository: Box<model::backup::Repository>,
     },
     /// Stores the marks of promotions in a repository. A repetition stores them again, which is harmless.
     ["mark_promotions", Mutating -> Done]
     MarkPromotions {
-        /// The repository.
         repository: Box<model::backup::Repository>,
-        /// The promotions.
         promotions: Vec<model::standby::Promotion>,
     },
     /// Fails unless this node can read the record of a backup. That takes no longer for a large one.
     ["find_backup", ReadOnly -> Done, since: FILLED_DISKS]
     FindBackup {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// The backup's ID.
         backup: String,
@@ -816,7 +762,6 @@ node_rpcs! {
     /// Returns the configuration in a backup.
     ["read_backup_manifest", ReadOnly -> Manifest(model::Secret)]
     ReadBackupManifest {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// The backup's ID.
         backup: String,
@@ -824,20 +769,17 @@ node_rpcs! {
     /// Compares the backups in a repository with their receipts.
     ["audit_backups", ReadOnly -> Audit(super::Audit), since: BACKUP_ACCOUNTING]
     AuditBackups {
-        /// The repository.
         repository: Box<model::backup::Repository>,
     },
     /// Measures the file system of a repository, if it has one that tells.
     ["measure_backup_target", ReadOnly -> TargetSpace(Option<model::backup::Space>), since: BACKUP_ACCOUNTING]
     MeasureBackupTarget {
-        /// The repository.
         repository: Box<model::backup::Repository>,
     },
     /// Writes the receipts that backups lack, and then the mark of [`Audit::is_begun`](super::Audit::is_begun).
     /// A call that times out leaves less for the next.
     ["adopt_backups", Mutating -> Done, since: BACKUP_ACCOUNTING]
     AdoptBackups {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// Whether an owner has accepted the loss of the roster. Otherwise that fails the call.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -846,7 +788,6 @@ node_rpcs! {
     /// Writes or cancels this cluster's [stand-in](super::Audit::STAND_IN_PREFIX).
     ["set_stand_in", Mutating -> Done, since: BACKUP_ACCOUNTING]
     SetStandIn {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// Whether this cluster's count misses backups there.
         is_needed: bool,
@@ -854,7 +795,6 @@ node_rpcs! {
     /// Removes backups, but not their data. Returns their IDs.
     ["forget_backups", Mutating -> Names(Vec<String>)]
     ForgetBackups {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// The backups.
         expiry: super::Expiry,
@@ -864,7 +804,6 @@ node_rpcs! {
     RunBackupTask {
         /// The opcode that the work is for. It has one task on a node.
         owner: super::TaskOwner,
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// The work.
         task: super::BackupTask,
@@ -873,7 +812,6 @@ node_rpcs! {
     /// they are unmounted or the daemon ends.
     ["mount_backup", Mutating -> Paths(Vec<String>)]
     MountBackup {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// The backup's ID.
         backup: String,
@@ -887,7 +825,6 @@ node_rpcs! {
     /// Plugs disks of a backup read-only into a QEMU guest, in place of any other backup's.
     ["attach_backup", Mutating -> Done]
     AttachBackup {
-        /// The repository.
         repository: Box<model::backup::Repository>,
         /// The backup's ID.
         backup: String,
@@ -905,9 +842,7 @@ node_rpcs! {
     /// Returns the signs that a guest has booted.
     ["query_boot", ReadOnly -> Boot(super::BootSigns)]
     QueryBoot {
-        /// Its hypervisor.
         hypervisor: String,
-        /// Its run.
         run: RunId,
     },
     /// Saves a picture of a guest's screen for a boot test. Returns whether it has one.
@@ -980,17 +915,14 @@ node_rpcs! {
     /// Checks that the node can provide a network feature. Returns the MTU that a private network can have there.
     ["check_network", ReadOnly -> Mtu(u16)]
     CheckNetwork {
-        /// The feature.
         feature: super::NetworkFeature,
     },
     /// Asks by ARP which machines have these addresses. Without the bridge, none has.
     ["probe_addresses", ReadOnly -> Holders(super::AddressHolders), since: NETWORK_PROBES]
     ProbeAddresses {
-        /// The bridge.
         bridge: String,
         /// The VLAN, unless it is the bridge's own.
         vlan: Option<u16>,
-        /// The addresses.
         addresses: Vec<Ipv4Addr>,
     },
     /// Returns once the firewall's rules in the node's state are in force for its guests.
@@ -1002,7 +934,6 @@ node_rpcs! {
     /// Returns whether the node's hypervisor can take part in a session of fault tolerance.
     ["check_ft", ReadOnly -> FtSupport(super::FtSupport)]
     CheckFt {
-        /// The hypervisor.
         hypervisor: String,
     },
     /// Generates a new node key and a certificate signing request.
