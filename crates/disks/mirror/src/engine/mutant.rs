@@ -81,6 +81,8 @@ pub enum Mutant {
     SlowFailsForGood,
     /// O8: a member that has failed stays in the in-sync set until the guest writes.
     FailedMemberStays,
+    /// J11: an outdated replica begins its join, and so becomes inconsistent, although no member can be read.
+    JoinsWithoutSource,
     /// S7: the time in which a replica's thread does not run counts against its device.
     CpuTimeFailsDevice,
     /// S7: a slow replica is reopened although one of its writes has failed.

@@ -132,6 +132,12 @@ impl Primary {
         if let Some(why) = self.reason_to_refuse(base, &view, &state) {
             return self.refuse(base, rid, why);
         }
+        if self.lacks_source(base, &view, rid, &state) && !base.is_mutant(Mutant::JoinsWithoutSource) {
+            if rid != self.own {
+                self.drop_link(base, rid);
+            }
+            return;
+        }
         let Some(state) = self.keep_old_data(base, &view, rid, state) else { return };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         peer.refused = None;
@@ -196,6 +202,18 @@ impl Primary {
             base.send(data, Frame::StartSync { ver });
             base.out.push(Effect::Open { conn, node: peer.node, replica: rid, channel: Channel::Resync });
         }
+    }
+
+    /// Returns whether a replica needs copies that no member can supply now. A join would make it inconsistent, although
+    /// it may be the only copy that is left (J11).
+    fn lacks_source(&self, base: &Base, view: &View, rid: ReplicaId, state: &ReplicaState) -> bool {
+        let Some(peer) = self.peers.get(&rid).filter(|_| self.source_for(rid).is_none()) else { return false };
+        let left = view.mirror.replicas.get(&rid).map(|replica| replica.left).unwrap_or_default();
+        let marks = base.boot.marks.get(&peer.slot).filter(|marks| marks.rid == rid && marks.since <= left);
+        let has_missed_nothing = marks.is_some_and(|marks| marks.bits.is_empty()) && base.window().is_empty();
+        let is_same_boot = peer.boot.as_ref() == Some(&state.boot);
+        let has_lost_nothing = state.window.as_ref().is_some_and(Vec::is_empty) && (is_same_boot || peer.recent.is_empty());
+        !(has_missed_nothing && (peer.local || has_lost_nothing)) || view.mirror.rewound.contains_key(&rid)
     }
 
     /// Returns why a replica must not join, if it must not (J1).

@@ -64,6 +64,23 @@ fn a_member_that_fails_under_an_idle_guest_is_outdated() {
 }
 
 #[test]
+fn an_outdated_replica_stays_consistent_while_the_last_member_has_failed() {
+    for mutant in [None, Some(Mutant::JoinsWithoutSource)] {
+        let (mut world, owner) = serving(Plan { mode: MirrorMode::Strict, ..plan(2) }, mutant);
+        quiesce_guest(&mut world);
+        world.cut_both(0, 1);
+        write_and_wait(&mut world);
+        assert_eq!(world.log.mirror().in_sync(), [rid(owner)].into());
+        world.nodes[owner].broken = true;
+        guest::write(&mut world, 3);
+        world.run_until("the failure", |world| status(world, owner).failed);
+        super::heal(&mut world);
+        world.run_for(2_000);
+        assert_eq!(status(&world, 1 - owner).consistent, mutant.is_none());
+    }
+}
+
+#[test]
 fn the_last_member_comes_back_after_it_was_slow() {
     for last_is_primary in [true, false] {
         let (mut world, owner) = quiet(2, MirrorMode::Strict);
