@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_rules::Mutant;
 use model::{AdminState, Command, Instance, InstanceId, NodeId, Provision, State, SystemUser};
 use protocol::Opcode;
 use protocol::agent::Facts;
@@ -38,7 +39,9 @@ impl Failover<'_> {
             for instance in state.instances.values().filter(is_due) {
                 self.handle_orphan(instance.id, "its node died before it was started there").await;
             }
-            for instance in state.instances.values().filter(|it| has_lost_attachment(&state, it)) {
+            let is_lost =
+                |it: &&Instance| has_lost_attachment(&state, it) && !self.memory.broken.is(Mutant::KeepsLostAttachment);
+            for instance in state.instances.values().filter(is_lost) {
                 let disown = instance.run.map(|run| Command::Disown { instance: instance.id, run, want: None });
                 if let Err(failure) = self.submit(Vec::from_iter(disown)).await {
                     tracing::debug!(instance = instance.name, %failure, "could not end a lost attachment yet");
@@ -110,7 +113,7 @@ impl Failover<'_> {
 }
 
 /// Returns whether the disks of a stopped instance were in use when their node failed, and that is back without the run.
-/// While the state has the run, no job resynchronises them.
+/// While the state has the run, no job resynchronises them (T12).
 fn has_lost_attachment(state: &State, instance: &Instance) -> bool {
     instance.owner.is_some_and(|owner| state.has_ended(owner) && state.live(owner.node).is_some())
         && instance.want != AdminState::Up

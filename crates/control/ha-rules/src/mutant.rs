@@ -67,6 +67,8 @@ pub enum Mutant {
     SweepsOnlyPeriodically,
     /// T11: disks that are in sync on different nodes are not resynchronised.
     NeverReunites,
+    /// T12: the state keeps the run of a stopped instance's disks, although their node has lost it.
+    KeepsLostAttachment,
 }
 
 /// The injected mutant, if any.

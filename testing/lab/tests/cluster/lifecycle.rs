@@ -141,6 +141,24 @@ mod long {
         assert_eq!(report.passed["verify-replicas"], 2);
     }
 
+    #[test]
+    fn a_stopped_instance_outlasts_the_death_of_either_of_its_servers() {
+        let placement = json!({"node": 0, "template": "drbd"});
+        let mut operations = vec![
+            json!({"site": "first", "kind": "add", "instance": "web", "placement": placement, "sizes_mib": [2], "byte": 1}),
+        ];
+        for node in 0..2 {
+            operations.extend([
+                json!({"site": "first", "kind": "stop", "instance": "web"}),
+                json!({"site": "first", "kind": "power-off", "node": node, "torn": 1}),
+                json!({"site": "first", "kind": "power-on"}),
+                json!({"site": "first", "kind": "start", "instance": "web"}),
+            ]);
+        }
+        let operations: Vec<Operation> = serde_json::from_value(operations.into()).unwrap();
+        assert_eq!(execute(&operations, Mode::Plain, "stopped").passed["power-off"], 2);
+    }
+
     /// A node counts as up before the leader's next attempt to send it the log. Until then, its image lacks nothing.
     #[test]
     fn a_node_is_restored_from_its_image_only_when_it_has_newer_entries() {

@@ -46,6 +46,8 @@ mod seeds;
 #[cfg(test)]
 mod shutdown;
 #[cfg(test)]
+mod stopped;
+#[cfg(test)]
 mod uplink;
 #[cfg(test)]
 mod user_shutdown;

@@ -77,6 +77,8 @@ pub enum Flaw {
     TrialsNotSurveyed,
     /// T10: a dead node leaves every in-sync set that has another member, whatever the instance's other disks have.
     DropsLastCompleteNode,
+    /// P4: a dead node leaves the in-sync sets of disks that nobody serves.
+    DropsIdleMembers,
     /// U1: a node reports a guest's own power-off as any other exit.
     PowerOffIsACrash,
     /// U1: a node reports every exit as a power-off.

@@ -1,5 +1,6 @@
 //! The commands and faults that concern a cluster, its nodes or the backup target.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
@@ -75,8 +76,12 @@ impl Driver {
             PowerOff { node, torn } => {
                 let node = site.node(*node);
                 let protected = self.protected_on(site, node)?;
+                let idle = self.idle_in_sync(node)?;
                 self.power_off(node, *torn)?;
                 self.wait_for_nodes(site, Some(node))?;
+                // P4: a dead node stays a member of the disks that nobody serves.
+                let kept = self.idle_in_sync(other_node(node))?;
+                ensure!(idle.is_subset(&kept), "of the stopped instances {idle:?}, {node} is in sync only for {kept:?}");
                 self.awaited_resumes = protected;
                 return Ok(());
             }
@@ -236,6 +241,16 @@ impl Driver {
             self.run(other, advice, Outcome::Succeeds)?;
         }
         self.cardume(site, &format!("disk remove-orphans -f {node}"), Outcome::Succeeds).map(drop)
+    }
+
+    /// Returns the instances whose disks nobody serves, and whose replicas are all in sync, as `node` sees them.
+    fn idle_in_sync(&self, node: &str) -> anyhow::Result<BTreeSet<String>> {
+        let disks = Api::of(&self.lab.node(node)?)?.disks(&[])?;
+        let mut names = BTreeSet::from_iter(disks.iter().map(|disk| disk.instance.clone()));
+        for disk in disks.iter().filter(|disk| disk.primary.is_some() || disk.in_sync.len() < disk.replicas.len()) {
+            names.remove(&disk.instance);
+        }
+        Ok(names)
     }
 
     /// Does what the manual says for the stopped instances that have a replica on a node that was declared dead.

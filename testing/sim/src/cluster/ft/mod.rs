@@ -16,7 +16,7 @@ use std::sync::Arc;
 use ft_rules::{Position, Positions};
 use mirror::engine::WritePosition;
 use model::ft::{Phase, Session};
-use model::{RunId, State};
+use model::{Mirror, RunId, State};
 
 pub use self::cut::Cut;
 pub use self::receiver::Receiver;
@@ -143,7 +143,10 @@ impl World {
     /// Falsifies the result of an entry, because `apply` has no mutants.
     pub fn inject_apply_flaws(&mut self, before: &State) {
         if self.plan.has(Flaw::DropsLastCompleteNode) {
-            drop_dead_members(Arc::make_mut(&mut self.raft.state));
+            drop_dead_members(Arc::make_mut(&mut self.raft.state), |_| true);
+        }
+        if self.plan.has(Flaw::DropsIdleMembers) {
+            drop_dead_members(Arc::make_mut(&mut self.raft.state), |mirror| mirror.primary.is_none());
         }
         let Some(session) = session_in(before) else { return };
         let is_exempt = self.raft.state.exemptions.contains(session.primary.node);
@@ -180,9 +183,9 @@ impl World {
 }
 
 /// Takes a dead node out of each in-sync set that has another member.
-fn drop_dead_members(state: &mut State) {
+fn drop_dead_members(state: &mut State, is_chosen: fn(&Mirror) -> bool) {
     let disks = state.instances.values_mut().flat_map(|instance| &mut instance.disks);
-    for mirror in disks.filter_map(|disk| disk.mirror.as_mut()).filter(|mirror| mirror.in_sync().len() > 1) {
+    for mirror in disks.filter_map(|disk| disk.mirror.as_mut()).filter(|mirror| is_chosen(mirror) && mirror.in_sync().len() > 1) {
         let mut members = mirror.replicas.values_mut().filter(|replica| replica.member.is_some());
         if let Some(replica) = members.find(|replica| state.nodes[&replica.node].dead) {
             (replica.member, replica.left) = (None, mirror.ver);
