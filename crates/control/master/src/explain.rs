@@ -23,6 +23,7 @@ pub fn local_observations(master_term: &MasterTerm, state: &State) -> Observatio
         unarmed: nodes().filter_map(|id| Some((id, master_term.failover().memory.why_unarmed(id)?))).collect(),
         voters: master_term.log().status().voters,
         guest_holders: master_term.guest_holders(state),
+        failed: BTreeMap::new(),
         times: master_term.lease_server.times(),
     }
 }
@@ -31,4 +32,11 @@ pub fn local_observations(master_term: &MasterTerm, state: &State) -> Observatio
 pub async fn observe(master_term: &MasterTerm, state: &State) -> Observations {
     let facts = master_term.failover().refresh_capacity(state, NODE_QUERY_TIMEOUT).await.into_iter().collect();
     Observations { facts, ..local_observations(master_term, state) }
+}
+
+/// Also queries which replicas have failed.
+pub async fn observe_with_replicas(master_term: &MasterTerm, state: &State) -> Observations {
+    let (observed, failed) =
+        tokio::join!(observe(master_term, state), master_term.failed_replicas(state, NODE_QUERY_TIMEOUT));
+    Observations { failed, ..observed }
 }

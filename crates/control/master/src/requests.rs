@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::ControlPlane;
 use crate::alerts::requests as alerts;
 use crate::backups::{boot_tests, requests as backups, schedules, setup};
-use crate::explain::{local_observations, observe};
+use crate::explain::{local_observations, observe, observe_with_replicas};
 use crate::live::query_nodes;
 use crate::term::MasterTerm;
 use crate::{directories, edits, user_groups};
@@ -216,7 +216,7 @@ async fn dispatch(control: &ControlPlane, mut request: Request, user: &str) -> R
         }
         Request::Why { name } => {
             let state = confirmed_state(member).await?;
-            requests::Why::answer(&explain::why(&state, &observe(&master_term, &state).await, &name)?)
+            requests::Why::answer(&explain::why(&state, &observe_with_replicas(&master_term, &state).await, &name)?)
         }
         Request::Health => requests::Health::answer(&crate::health::local_report(control).await),
         Request::Checklist => {

@@ -61,6 +61,16 @@ pub(crate) fn node_is_off(node: &str) -> String {
     )
 }
 
+/// Returns the prompt for a forced failover to a named node, which also gives up failed replicas on a node that is up.
+pub(crate) fn continues_on(target: &str) -> String {
+    format!(
+        "With --ignore-consistency, the instance continues with the data on {target}, and all writes that {target} lacks \
+         are lost. Its primary node is assumed to be powered off if it does not answer. If that is in fact running, its \
+         guests keep writing there while they are also started elsewhere. Is it off, or has the replica that is in sync \
+         failed for good?"
+    )
+}
+
 /// Shows what the cluster says that `ops` will destroy, asks, and limits `job` to that. `fallback` is the question if
 /// the cluster cannot say it, as during an upgrade; a command that rarely destroys anything has none. A dry run is not
 /// asked about: its log has the same text.

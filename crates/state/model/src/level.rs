@@ -127,6 +127,8 @@ impl Level {
     pub const REUNIONS: Self = Self(10);
     /// A node that dies keeps its members of disks that nobody serves.
     pub const IDLE_MEMBERS: Self = Self(10);
+    /// An operator can continue with an outdated replica while the node of a failed member is up.
+    pub const FAILED_MEMBERS: Self = Self(10);
     /// The master IP and a service's address can be set directly.
     pub const RENUMBERING: Self = Self(10);
     /// A drained server remains a master candidate, and so keeps its vote.

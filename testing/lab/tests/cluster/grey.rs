@@ -222,6 +222,42 @@ mod long {
     }
 
     #[test]
+    fn guests_whose_last_member_has_failed_continue_with_the_outdated_replica_as_advised() {
+        for is_open in [true, false] {
+            let cluster = formed_with_faulty_disks(2, true);
+            start_guest(&cluster);
+            cluster.kill("node02").unwrap();
+            wait_for_words(&cluster, &["node02 was declared dead"]);
+            assert_guest_writes(&cluster);
+            if is_open {
+                let dead = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
+                cluster.set_disk("node01", dead).unwrap();
+            } else {
+                cluster.ok("node01", "for meta in /var/lib/cardume/disks/*.meta; do mv $meta $meta.away; done");
+                cluster.at("node01").kill_disks().unwrap();
+            }
+            wait_for_words(&cluster, &["its replica on node01 has failed"]);
+            cluster.start("node02").unwrap();
+            eventually("the outdated replica is open", || {
+                cluster.run("node01", "cardume disk status vm1").stdout.contains("Outdated")
+                    && cluster.run("node01", "cardume why node02").stdout.contains("is a member in generation")
+            });
+            let cure = "cardume instance failover --ignore-consistency -n node02 vm1";
+            assert!(wait_for_words(&cluster, &["vm1 has no usable copy"]).advice.contains(cure));
+            let why = cluster.ok("node01", "cardume why vm1");
+            let why = Vec::from_iter(why.split_whitespace()).join(" ");
+            assert!(why.contains("the replica on node01 has failed") && why.contains(cure), "{why}");
+            cluster.ok("node01", &format!("{cure} -f"));
+            assert_eq!(cluster.guests("node02"), ["vm1"]);
+            assert!(cluster.guests("node01").is_empty());
+
+            cluster.set_disk("node01", DiskFaults::default()).unwrap();
+            cluster.ok("node01", "cardume instance replace-disks -s vm1");
+            cluster.stop_and_compare("node01", "vm1");
+        }
+    }
+
+    #[test]
     fn a_witness_with_any_clock_votes_and_cannot_pose_as_the_cluster() {
         let cluster = formed_with_clocks(2, true);
         let names = |node| {

@@ -71,8 +71,83 @@ fn assert_moved(lab: &Arc<Lab>) {
     lab.check();
 }
 
+fn forced_to(node: &str) -> Opcode {
+    let op = InstanceFailover::new("vm1", 30);
+    Opcode::InstanceFailover(InstanceFailover { ignore_consistency: true, target_node: Some(node.into()), ..op })
+}
+
+/// Outdates a replica of vm1, which runs.
+fn outdate(lab: &Arc<Lab>, outdated: u64) {
+    lab.inner().no_resync = true;
+    let disk = lab.instance("vm1").unwrap().disks[0].clone();
+    let mirror = disk.mirror.unwrap();
+    let (by, replicas) = (mirror.primary.unwrap(), vec![mirror.replica_on(NodeId(outdated)).unwrap().0]);
+    lab.apply(vec![Command::Outdate { disk: disk.id, by, epoch: mirror.epoch, ver: mirror.ver, replicas }]).unwrap();
+}
+
+fn fail_replica(lab: &Lab, node: u64) {
+    lab.change_machine(node, |machine| machine.mirrored.failed = machine.mirrored.stored.keys().copied().collect());
+}
+
+/// vm1 runs on this node from its replica alone, and node04 was not declared dead.
+fn assert_forced_on(lab: &Arc<Lab>, node: u64) {
+    assert_eq!(nodes_running(lab, "vm1"), [node]);
+    let mirror = lab.instance("vm1").unwrap().disks[0].mirror.clone().unwrap();
+    assert!(mirror.is_member_on(NodeId(node)) && mirror.in_sync().len() == 1 && mirror.forces.len() == 1, "{mirror:?}");
+    assert!(!lab.state().nodes[&NodeId(4)].dead);
+}
+
+#[test]
+fn an_outdated_replica_is_forced_only_by_name_and_only_if_no_member_works() {
+    for (outdated, member) in [(1, 4), (4, 1)] {
+        let lab = Lab::new();
+        create(&lab, "vm1", true);
+        outdate(&lab, outdated);
+        let (named, run) = (format!("node0{outdated}"), lab.instance("vm1").unwrap().run);
+        lab.run(forced_to(&named)).unwrap_err();
+        fail_replica(&lab, member);
+        if outdated == 1 {
+            lab.run(forced("vm1")).unwrap_err();
+        }
+        lab.change_machine(outdated, |machine| machine.mirrored.inconsistent = true);
+        let refused = lab.run(forced_to(&named)).unwrap_err();
+        assert!(refused.text.ends_with("repair its storage, or restore a backup"), "{refused}");
+        assert_eq!((nodes_running(&lab, "vm1"), lab.instance("vm1").unwrap().run), (vec![4], run));
+
+        lab.change_machine(outdated, |machine| machine.mirrored.inconsistent = false);
+        let job = lab.run_job(forced_to(&named));
+        success(&lab, job);
+        let lines = lab.lines(job).join("\n");
+        assert!(lines.contains("fell out of sync there is lost") && !lines.contains("is off"), "{lines}");
+        assert_forced_on(&lab, outdated);
+    }
+}
+
+#[test]
+fn an_outdated_primary_can_be_forced_when_the_node_of_the_last_member_is_dead() {
+    let lab = Lab::new();
+    let (pnode, snode) = (Some("node01".into()), Some("node04".into()));
+    lab.run(Opcode::InstanceCreate(Box::new(InstanceCreate { pnode, snode, start: true, ..mirrored("vm1") }))).unwrap();
+    outdate(&lab, 1);
+    loses_power(&lab, 4);
+    declare_dead(&lab, by_lease());
+    lab.run(forced_to("node01")).unwrap();
+    assert_eq!(nodes_running(&lab, "vm1"), [1]);
+    assert!(lab.instance("vm1").unwrap().disks[0].mirror.as_ref().unwrap().is_member_on(NodeId(1)));
+}
+
 pub fn cases() -> Vec<Case> {
     vec![
+        succeeds(
+            "forced failover from a failed replica",
+            |lab| {
+                create(lab, "vm1", true);
+                outdate(lab, 1);
+                fail_replica(lab, 4);
+            },
+            || forced_to("node01"),
+            |lab| assert_forced_on(lab, 1),
+        ),
         succeeds("forced failover", set_up, || forced("vm1"), assert_moved),
         case(
             "forced failover of what is stopped",

@@ -110,6 +110,24 @@ impl MasterTerm {
     pub(crate) async fn assess_for_job(&self) -> HealthReport {
         assess(&self.member, &self.agent, &self.health, Some(self), 4 * NODE_QUERY_TIMEOUT).await.1
     }
+
+    /// Returns why replicas can't be used, on the servers that answer.
+    pub(crate) async fn failed_replicas(
+        &self,
+        state: &State,
+        timeout: Duration,
+    ) -> BTreeMap<(model::DiskId, NodeId), String> {
+        let servers = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.dead && !node.offline);
+        let servers: Vec<NodeId> = servers.map(|(id, _)| *id).collect();
+        let asked = Vec::from_iter(servers.iter().map(|id| ask(&self.member, &self.agent, &self.health, *id, timeout)));
+        let answers = futures::future::join_all(asked).await;
+        let mut failed = BTreeMap::new();
+        for (node, answer) in servers.iter().zip(answers) {
+            let Some(Answer::Facts { facts, .. }) = answer else { continue };
+            failed.extend(facts.storage.failed.into_iter().map(|(disk, why)| ((disk, *node), why)));
+        }
+        failed
+    }
 }
 
 /// Surveys the nodes, and returns the report with the state that it is based on.

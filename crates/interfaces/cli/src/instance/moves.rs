@@ -73,12 +73,11 @@ impl FailoverArgs {
             let op = Opcode::InstanceFailover(InstanceFailover { instance_name, ..self.op.clone() });
             confirm::change(session, self.force, &op, &self.job, &question).await?;
             if assumes_off {
-                confirm::confirm(
-                    session,
-                    self.force || self.job.dry_run,
-                    &confirm::node_is_off("its node"),
-                    "--force",
-                )?;
+                let question = match &self.op.target_node {
+                    Some(target) => confirm::continues_on(target),
+                    None => confirm::node_is_off("its node"),
+                };
+                confirm::confirm(session, self.force || self.job.dry_run, &question, "--force")?;
             }
             follow::run(session, op, &self.job).await
         };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ha_rules::Times;
 use ha_rules::takeover::{Choice, rehearse_without};
-use model::{JobId, NodeId, State};
+use model::{DiskId, JobId, NodeId, State};
 use placement::Host;
 use protocol::agent::Facts;
 
@@ -38,6 +38,8 @@ pub struct Observations {
     pub voters: BTreeSet<NodeId>,
     /// The job that a restart of each instance would wait for, by the instance's name.
     pub guest_holders: BTreeMap<String, JobId>,
+    /// Why replicas can't be used. Only `why` asks for that.
+    pub failed: BTreeMap<(DiskId, NodeId), String>,
     /// The lease timing parameters.
     pub times: Times,
 }

@@ -12,7 +12,7 @@ use protocol::agent::Facts;
 use super::events::with_full_stop;
 use super::{Observations, join_names, node_names, seconds};
 use crate::ft;
-use crate::health::rewind;
+use crate::health::{replicas, rewind};
 
 /// Describes where an instance runs or why it does not, the status of its disks, and what happens if its node dies.
 pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> Vec<String> {
@@ -28,14 +28,20 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
         Provision::Ready => match owner {
             None if state.awaits_reunion(instance) => vec![format!("{name} does not run.")],
             None => awaiting(state, instance).map_or_else(|| idle(state, observed, instance), |text| vec![text]),
-            Some(owner) if state.has_ended(owner) => orphaned(state, observed, instance, owner),
+            Some(owner) if state.has_ended(owner) => orphaned(state, observed, instance, owner)
+                .into_iter()
+                .chain(no_copy(state, observed, instance))
+                .collect(),
             Some(owner) => {
                 let runs = |facts: &Facts| facts.instances.iter().any(|live| Some(live.run) == instance.run);
                 let is_down =
                     instance.want == AdminState::Up && observed.facts.get(&owner.node).is_some_and(|it| !runs(it));
-                let cause =
-                    is_down.then(|| obstacle(state, observed, instance).or_else(|| last_failure(state, instance)));
-                std::iter::once(owned(state, observed, instance, owner)).chain(cause.flatten()).collect()
+                let cause = if is_down {
+                    obstacle(state, observed, instance).or_else(|| last_failure(state, instance))
+                } else {
+                    no_copy(state, observed, instance)
+                };
+                std::iter::once(owned(state, observed, instance, owner)).chain(cause).collect()
             }
         },
     };
@@ -49,7 +55,7 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
         let to = state.node_name(migration.to.node);
         now.push(format!("It is migrating to {to}; the source node owns it until the migration completes."));
     }
-    now.extend(instance.disks.iter().enumerate().map(|(index, it)| disk(state, instance, index, it)));
+    now.extend(instance.disks.iter().enumerate().map(|(index, it)| disk(state, observed, instance, index, it)));
     now.extend(owner.and_then(|owner| takeover_prospect(state, observed, instance, owner)));
     now.extend(fault_tolerance(state, instance));
     now
@@ -161,7 +167,7 @@ fn idle(state: &State, observed: &Observations, instance: &Instance) -> Vec<Stri
 
 /// Returns what prevents an instance from starting on its primary node.
 fn obstacle(state: &State, observed: &Observations, instance: &Instance) -> Option<String> {
-    if let Some(cause) = went_back(state, instance) {
+    if let Some(cause) = went_back(state, instance).or_else(|| no_copy(state, observed, instance)) {
         return Some(cause);
     }
     let node = instance.primary;
@@ -169,6 +175,21 @@ fn obstacle(state: &State, observed: &Observations, instance: &Instance) -> Opti
     let demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
     let obstacle = placement::check(state, &demand, &target).err()?;
     Some(format!("It can't be started on {}: {}", state.node_name(node), with_full_stop(&obstacle.to_string())))
+}
+
+/// Says so, with the way out, if a member of a disk has failed, and no other can be used.
+fn no_copy(state: &State, observed: &Observations, instance: &Instance) -> Option<String> {
+    let failure = |disk: &Disk, node: NodeId| observed.failed.get(&(disk.id, node));
+    let (index, node, why) = instance.disks.iter().enumerate().find_map(|(index, disk)| {
+        let members = disk.mirror.as_ref()?.replicas.values().filter(|it| it.member.is_some());
+        let present = members.filter(|it| state.live(it.node).is_some());
+        let failures: Option<Vec<_>> = present.map(|it| Some((index, it.node, failure(disk, it.node)?))).collect();
+        failures?.into_iter().next()
+    })?;
+    let nodes = std::iter::once(instance.primary).chain(instance.secondaries.iter().copied());
+    let others = nodes.filter(|node| instance.disks.iter().all(|disk| failure(disk, *node).is_none())).collect();
+    let (node, advice) = (state.node_name(node), replicas::advice_without_copy(state, instance, &others));
+    Some(format!("It has no usable copy of disk/{index}: the replica on {node} has failed ({why}). {advice}"))
 }
 
 /// Says so, with the way out, if an instance can't start because its data went back in time.
@@ -277,7 +298,7 @@ fn recovery_advice(state: &State, instance: &Instance, owner: NodeGeneration) ->
     ))
 }
 
-fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String {
+fn disk(state: &State, observed: &Observations, instance: &Instance, index: usize, disk: &Disk) -> String {
     let Some(mirror) = &disk.mirror else {
         let node = state.node_name(instance.primary);
         return match instance.disk_template.capabilities().storage {
@@ -311,6 +332,11 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
             text += &format!("; the replica on {node} is not complete yet");
         } else {
             text += &format!("; the replica on {node} is out of sync since version {}", replica.left);
+        }
+    }
+    for replica in &replicas {
+        if let Some(why) = observed.failed.get(&(disk.id, replica.node)) {
+            text += &format!("; the replica on {} has failed ({why})", state.node_name(replica.node));
         }
     }
     if state.is_damaged(disk) {

@@ -97,6 +97,26 @@ impl Fixture {
 }
 
 #[test]
+fn a_failed_member_is_named_and_so_is_the_cure_if_it_was_the_last() {
+    let mut fixture = Fixture::new();
+    fixture.observed.failed.insert((fixture.disk(), NodeId(2)), "EIO".into());
+    let now = fixture.why("vm5").now.join(" ");
+    assert!(now.contains("; the replica on node02 has failed (EIO).") && !now.contains("no usable copy"), "{now}");
+
+    let assert_cure = |fixture: &Fixture| {
+        let now = fixture.why("vm5").now.join(" ");
+        assert!(now.contains("It has no usable copy of disk/0: the replica on node02 has failed (EIO)."), "{now}");
+        assert!(now.contains("'cardume instance failover --ignore-consistency -n node01 vm5' loses all"), "{now}");
+    };
+    fixture.outdate(1);
+    assert_cure(&fixture);
+    let vm5 = fixture.state.instance_by_name("vm5").unwrap();
+    let disown = Command::Disown { instance: vm5.id, run: vm5.run.unwrap(), want: None };
+    fixture.run(disown);
+    assert_cure(&fixture);
+}
+
+#[test]
 fn a_takeover_is_reported_with_its_evidence() {
     let mut fixture = Fixture::new();
     fixture.die(2);

@@ -33,7 +33,7 @@ mod nodes;
 mod pools;
 mod projects;
 mod repairs;
-mod replicas;
+pub(crate) mod replicas;
 pub(crate) mod rewind;
 mod rules;
 mod snapshots;

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use model::health::Severity::{Critical, Warning};
-use model::{AdminState, DiskId, Instance, Level, MirrorReplica, NodeId, Provision, State};
+use model::{AdminState, DiskId, Instance, Level, Mirror, MirrorReplica, NodeId, Provision, State};
 use protocol::format::{Units, date_time_utc, size};
 use protocol::health::{Code, Copies, HeldBackReplica, NodeState, Probes};
 
 use super::{Finding, Findings, node_state, recorded};
 use crate::explain::node_names;
+
+const REPAIR: &str = "Repair the storage. If it was only full or slow, the replica recovers by itself.";
 
 /// Returns a mirrored instance's copies according to the replicated state and its recorded problems.
 pub fn copies(state: &State, instance: &Instance) -> Option<Copies> {
@@ -91,15 +93,12 @@ pub(super) fn check(found: &mut Findings<'_>) {
             if copies.in_sync > 0 { super::deferred::explain(found.state, instance, found.now) } else { None };
         let is_mending = deferred.as_ref().map_or(progress.is_some(), |deferred| deferred.is_imminent);
         let (cause, advice) = if let Some((node, why)) = failed {
-            let mut advice = advice_for_failed(instance, node, copies);
-            let is_complete = |node: &&NodeId| instance.mirrors().all(|mirror| mirror.is_member_on(**node));
-            if let Some(absent) = older.iter().find(is_complete) {
-                advice = format!("Bring {} back: its replica is in sync.", found.state.node_name(*absent));
-            } else if !older.is_empty() {
-                let others = node_names(found.state, older);
-                advice +=
-                    &format!(" Its data on {others} may be newer than the backup; see the runbook 'Disk failed'.");
-            }
+            let advice = if copies.in_sync == 0 {
+                advice_without_copy(found.state, instance, &older)
+            } else {
+                let which = if node == instance.primary { "-p" } else { "-a" };
+                format!("{REPAIR} Otherwise, run 'cardume instance replace-disks {which} {name}'.")
+            };
             (format!("has failed ({why})"), advice)
         } else if found.state.awaits_reunion(instance) {
             let advice = "Each disk is intact on some node. Keep all of them up: they resynchronise each other, and the \
@@ -253,18 +252,28 @@ fn held_back(found: &Findings<'_>, instance: &Instance) -> Option<HeldBackReplic
     held.copied().max_by_key(|held| held.left_s)
 }
 
-fn advice_for_failed(instance: &Instance, node: NodeId, copies: Copies) -> String {
-    let (condition, command) = if copies.in_sync == 0 {
-        ("If the data is lost", "backup restore")
-    } else if node == instance.primary {
-        ("Otherwise", "instance replace-disks -p")
-    } else {
-        ("Otherwise", "instance replace-disks -a")
+/// Advises on a disk that has no working member. `others` are the nodes whose replicas are absent or out of sync.
+pub(crate) fn advice_without_copy(state: &State, instance: &Instance, others: &BTreeSet<NodeId>) -> String {
+    let name = &instance.name;
+    let is_in_sync = |node: &&NodeId| instance.mirrors().all(|mirror| mirror.is_member_on(**node));
+    if let Some(absent) = others.iter().find(is_in_sync) {
+        return format!("Bring {} back: its replica is in sync.", state.node_name(*absent));
+    }
+    // The version up to which a node has every disk. It has none if a replica was never complete.
+    let complete_until = |node: NodeId| {
+        let until = |mirror: &Mirror| {
+            let (_, replica) = mirror.replica_on(node)?;
+            Some(if replica.member.is_some() { mirror.ver } else { replica.left }).filter(|version| version.v > 0)
+        };
+        instance.mirrors().map(until).min().flatten()
     };
+    let restore = format!("{REPAIR} If the data is lost, run 'cardume backup restore {name}'.");
+    let newest = others.iter().filter_map(|node| Some((complete_until(*node)?, *node))).max();
+    let Some((_, newest)) = newest.filter(|_| state.level >= Level::FAILED_MEMBERS) else { return restore };
+    let node = state.node_name(newest);
     format!(
-        "Repair the storage. If it was only full or slow, the replica recovers by itself. {condition}, run \
-         'cardume {command} {}'.",
-        instance.name
+        "{restore} Or continue with the older data on {node}: 'cardume instance failover --ignore-consistency -n {node} \
+         {name}' loses all that was written since that replica fell out of sync, which 'cardume why {name}' shows."
     )
 }
 

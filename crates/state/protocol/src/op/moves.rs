@@ -62,7 +62,8 @@ pub struct InstanceFailover {
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
     /// Start the instance from the secondary's replicas even if they are out of sync. Use only if the primary node is
-    /// powered off and will not return soon: writes that reached only the primary are lost.
+    /// powered off and will not return soon, or, with a target node, if all replicas that are in sync have failed. Writes
+    /// that the target lacks are lost.
     #[serde(default)]
     #[arg(long)]
     pub ignore_consistency: bool,

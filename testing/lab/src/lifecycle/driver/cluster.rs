@@ -81,7 +81,10 @@ impl Driver {
                 self.wait_for_nodes(site, Some(node))?;
                 // P4: a dead node stays a member of the disks that nobody serves.
                 let kept = self.idle_in_sync(other_node(node))?;
-                ensure!(idle.is_subset(&kept), "of the stopped instances {idle:?}, {node} is in sync only for {kept:?}");
+                ensure!(
+                    idle.is_subset(&kept),
+                    "of the stopped instances {idle:?}, {node} is in sync only for {kept:?}"
+                );
                 self.awaited_resumes = protected;
                 return Ok(());
             }

@@ -185,7 +185,9 @@ impl World {
 /// Takes a dead node out of each in-sync set that has another member.
 fn drop_dead_members(state: &mut State, is_chosen: fn(&Mirror) -> bool) {
     let disks = state.instances.values_mut().flat_map(|instance| &mut instance.disks);
-    for mirror in disks.filter_map(|disk| disk.mirror.as_mut()).filter(|mirror| is_chosen(mirror) && mirror.in_sync().len() > 1) {
+    for mirror in
+        disks.filter_map(|disk| disk.mirror.as_mut()).filter(|mirror| is_chosen(mirror) && mirror.in_sync().len() > 1)
+    {
         let mut members = mirror.replicas.values_mut().filter(|replica| replica.member.is_some());
         if let Some(replica) = members.find(|replica| state.nodes[&replica.node].dead) {
             (replica.member, replica.left) = (None, mirror.ver);

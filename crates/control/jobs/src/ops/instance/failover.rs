@@ -136,7 +136,7 @@ pub fn is_begun(ctx: &Context) -> bool {
 enum FailoverKind {
     /// The source releases the instance, or it is dead and the target has all the data.
     Clean(Plan),
-    /// An operator asserts that the source is off; writes that only it holds may be lost.
+    /// An operator asserts that the source is off, or gives up its failed replicas; writes that only it holds are lost.
     Forced(force::Plan),
 }
 
@@ -191,6 +191,9 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
             force_hint(&state, instance, to)
         ))
         .into());
+    }
+    if let Some(plan) = Box::pin(force::begin_if_members_failed(ctx, op)).await? {
+        return Ok(FailoverKind::Forced(plan));
     }
     let run = current_run(&state, instance);
     let unverified = instance.disks.iter().any(|disk| disk.mirror.as_ref().is_some_and(|it| it.unverified));

@@ -1,20 +1,26 @@
-//! Forced failover from a node that an operator asserts to be off. The target's replicas become authoritative
-//! (protocol, sections 7.2 and 11).
+//! Forced failover from a node that an operator asserts to be off, or from members that have failed. The target's
+//! replicas become authoritative (protocol, sections 7.2 and 11).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{Command, DiskId, Evidence, Generation, Instance, InstanceId, MirrorMode, NodeId, Params, State, Version};
+use model::{
+    Command, DiskId, Evidence, Generation, Instance, InstanceId, Level, MirrorMode, NodeId, Params, State, Version,
+};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::disks::ReplicaReport;
+use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 
 use super::failover::run_of;
-use super::{find_id, launch, mirrored, stop_call, stop_margin};
+use super::{current_run, find, find_id, launch, mirrored, stop_call, stop_margin};
+use crate::CallError;
 use crate::context::{Context, Halt, HaltExt};
+use crate::ops::common::damage::admit_move;
 use crate::ops::common::deferred::nodes_with_storage;
-use crate::ops::common::target::check_can_start;
-use crate::ops::wrong_state;
+use crate::ops::common::target::{check_can_start, target};
+use crate::ops::{find_node, wrong_state};
 
 /// Name of the step that records the plan.
 pub const PLAN: &str = "force";
@@ -32,10 +38,89 @@ pub struct Plan {
     bases: Vec<(DiskId, Version)>,
     /// Whether to start the instance on the target.
     start: bool,
+    /// Whether the source node is up, and has ended its run (11.7).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_source_up: bool,
+}
+
+impl Plan {
+    fn asserts_off(&self) -> bool {
+        self.from != self.to && !self.is_source_up
+    }
 }
 
 /// Validates the request and records the plan. `to` may be the primary node itself if the disks are unverified.
 pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId) -> Result<Plan, Halt> {
+    record(ctx, state, instance, to, false).await
+}
+
+/// Stops the instance and records the plan, if the operator has named a node whose outdated data is all that is left
+/// of a disk (11.7). Without the name, a script that empties a node would give up a replica that is only full or slow.
+pub async fn begin_if_members_failed(ctx: &Context, op: &InstanceFailover) -> Result<Option<Plan>, Halt> {
+    let state = ctx.state();
+    let is_allowed = op.ignore_consistency && state.level >= Level::FAILED_MEMBERS;
+    let Some(named) = op.target_node.as_deref().filter(|_| is_allowed) else { return Ok(None) };
+    let (instance, to) = (find(&state, &op.instance_name)?, find_node(&state, named)?);
+    if !have_members_failed(ctx, &state, instance, to).await? {
+        return Ok(None);
+    }
+    if to != instance.primary {
+        target(ctx, &state, instance, Some(named), "failovers", op.ignore_ipolicy)?;
+    }
+    // A guest that waits for its disk may still continue, so it is not stopped for replicas that can't be used.
+    bases(&state, instance, to, &replicas(ctx, instance, to).await?, true)?;
+    admit_move(ctx, instance, to, true).await?;
+    let (name, node) = (&instance.name, state.node_name(to));
+    ctx.warn(format!(
+        "Instance '{name}' continues with the older data on node '{node}'. All that was written to its disks since they \
+         fell out of sync there is lost"
+    ))
+    .await?;
+    // Without its disk, the guest can't shut down.
+    super::stop(ctx, instance.id, current_run(&state, instance), 0, None).await?;
+    let stopped = ctx.state();
+    record(ctx, &stopped, find_id(&stopped, instance.id)?, to, true).await.map(Some)
+}
+
+/// Returns whether the primary node answers, and a disk that is outdated on `to` has members, but none that works.
+async fn have_members_failed(ctx: &Context, state: &State, instance: &Instance, to: NodeId) -> Result<bool, Halt> {
+    let mut outdated = BTreeMap::new();
+    for disk in &instance.disks {
+        let Some(mirror) = disk.mirror.as_ref().filter(|it| !it.is_member_on(to) && !it.in_sync().is_empty()) else {
+            continue;
+        };
+        let is_present = |node: &NodeId| state.nodes.get(node).is_some_and(|it| !it.dead && !it.offline);
+        let members = mirror.replicas.values().filter(|it| it.member.is_some()).map(|it| it.node);
+        outdated.insert(disk.id, Vec::from_iter(members.filter(is_present)));
+    }
+    if outdated.is_empty() {
+        return Ok(false);
+    }
+    let nodes: BTreeSet<NodeId> = outdated.values().flatten().copied().chain([instance.primary]).collect();
+    let mut failed = BTreeSet::new();
+    for node in nodes {
+        let call = calls::Replicas { disks: mirrored(instance) };
+        let reports = match ctx.call(node, call).timeout(REPLICA_QUERY_TIMEOUT).raw_reply().await {
+            Ok(reports) => reports,
+            Err(CallError::Unreachable(_) | CallError::Failed(_)) => return Ok(false),
+            Err(CallError::Deposed) => return Err(Halt::Interrupted),
+        };
+        failed.extend(reports.iter().filter(|report| report.failed.is_some()).map(|report| (report.disk, node)));
+    }
+    Ok(outdated.iter().any(|(disk, members)| members.iter().all(|node| failed.contains(&(*disk, *node)))))
+}
+
+async fn replicas(ctx: &Context, instance: &Instance, node: NodeId) -> Result<Vec<ReplicaReport>, Halt> {
+    ctx.call(node, calls::Replicas { disks: mirrored(instance) }).timeout(REPLICA_QUERY_TIMEOUT).retry_briefly().await
+}
+
+async fn record(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    to: NodeId,
+    is_source_up: bool,
+) -> Result<Plan, Halt> {
     // Without a commit, a disk can fall behind while its fill map does not. It would then read as zeroes (Z8).
     if to != instance.primary && instance.mirrors().any(|it| it.fill.is_some() && it.mode == MirrorMode::Manual) {
         let (name, from) = (&instance.name, state.node_name(instance.primary));
@@ -47,19 +132,20 @@ pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId
     }
     let start = super::promoted::should_boot(ctx, instance).await?;
     let memory = start.then(|| state.memory_mib(instance));
-    let asked =
-        ctx.call(to, calls::Replicas { disks: mirrored(instance) }).timeout(REPLICA_QUERY_TIMEOUT).retry_briefly();
-    let (asked, capacity) = futures::join!(asked.into_future(), check_can_start(ctx, state, instance, to, memory));
+    let (asked, capacity) =
+        futures::join!(replicas(ctx, instance, to), check_can_start(ctx, state, instance, to, memory));
     let reports = asked?;
     capacity?;
-    let plan =
-        Plan { id: instance.id, from: instance.primary, to, bases: bases(state, instance, to, &reports)?, start };
+    let bases = bases(state, instance, to, &reports, is_source_up)?;
+    let plan = Plan { id: instance.id, from: instance.primary, to, bases, start, is_source_up };
     let (from, to_name) = (state.node_name(plan.from), state.node_name(to));
     let mut entry =
         ctx.entry("force-begins", Vec::new()).note(PLAN, &plan)?.log(format!("Failover instance {}", instance.name));
-    entry = match plan.from == to {
-        true => entry.log(format!("* not checking disk consistency: using the replicas on node {to_name} as they are")),
-        false => entry.log(format!("* not checking disk consistency, as node {from} is assumed to be off")),
+    entry = match plan.asserts_off() {
+        false => {
+            entry.log(format!("* not checking disk consistency: using the replicas on node {to_name} as they are"))
+        }
+        true => entry.log(format!("* not checking disk consistency, as node {from} is assumed to be off")),
     };
     let mirrors = instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.mirror.as_ref()?)));
     for (index, mirror) in mirrors {
@@ -77,16 +163,21 @@ fn bases(
     instance: &Instance,
     to: NodeId,
     reports: &[ReplicaReport],
+    is_source_up: bool,
 ) -> Result<Vec<(DiskId, Version)>, Failure> {
     let node = state.node_name(to);
+    let cure = if is_source_up { "repair its storage, or restore a backup" } else { "start that node and try again" };
     let base = |(index, disk): (usize, &model::Disk)| {
         let name = &instance.name;
-        let rid = disk.mirror.as_ref().and_then(|mirror| mirror.replica_on(to)).map(|(rid, _)| rid);
+        let replica = disk.mirror.as_ref().and_then(|mirror| mirror.replica_on(to));
+        let rid = replica.map(|(rid, _)| rid);
+        // A primary has followed the disk's versions even while its own replica got no write.
+        let left = replica.filter(|(_, it)| is_source_up && it.member.is_none()).map(|(_, it)| it.left);
         let report = reports.iter().find(|it| it.disk == disk.id && Some(it.replica) == rid);
         let refuse = |why: &str| {
             wrong_state(format!(
                 "Disk {index} of instance '{name}' can't be used on node '{node}': {why}. Only another node has its \
-                 data; start that node and try again"
+                 data; {cure}"
             ))
         };
         match report {
@@ -99,7 +190,7 @@ fn bases(
             None => Err(refuse("it has no replica open there")),
             Some(ReplicaReport { failed: Some(why), .. }) => Err(refuse(why)),
             Some(ReplicaReport { held: None, .. }) => Err(refuse("its replica there was in the middle of a resync")),
-            Some(ReplicaReport { held: Some(held), .. }) => Ok((disk.id, *held)),
+            Some(ReplicaReport { held: Some(held), .. }) => Ok((disk.id, left.map_or(*held, |left| left.min(*held)))),
         }
     };
     instance.disks.iter().enumerate().map(base).collect()
@@ -129,8 +220,8 @@ pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Commits the promotion and declares the source node dead. If it was not actually off, it starts a new generation when
-/// it reconnects and stops what it still runs.
+/// Commits the promotion, and declares a source node dead that is asserted to be off. If it was not, it starts a new
+/// generation when it reconnects and stops what it still runs.
 async fn promote(ctx: &Context, plan: &Plan) -> Result<Vec<model::Applied>, Halt> {
     loop {
         let state = ctx.state();
@@ -139,16 +230,16 @@ async fn promote(ctx: &Context, plan: &Plan) -> Result<Vec<model::Applied>, Halt
         let alive = state
             .nodes
             .get(&plan.from)
-            .filter(|node| !node.dead && node.generation != Generation(0) && plan.from != plan.to);
+            .filter(|node| !node.dead && node.generation != Generation(0) && plan.asserts_off());
         commands.extend(alive.map(|node| Command::NodeDead {
             node: plan.from,
             generation: node.generation,
             evidence: Evidence::AssertedOff,
         }));
-        let asserted_off = true;
+        let asserted_off = !plan.is_source_up;
         commands.push(Command::Force { instance: plan.id, node: plan.to, bases: plan.bases.clone(), asserted_off });
         let mut entry = ctx.entry("move", commands);
-        if plan.from != plan.to {
+        if plan.asserts_off() {
             entry = entry.warn(format!("Please make sure that node {from} is off"));
         }
         entry = entry.log(format!("* activating the instance's disks on target node {to}"));

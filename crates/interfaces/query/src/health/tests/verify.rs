@@ -122,7 +122,7 @@ fn an_outdated_replica_beside_a_failed_one_is_not_called_failed() {
     it.outdate().facts(1).storage.failed.insert(DISK, "EIO".into());
     let problem = it.report().problems.into_iter().find(|problem| problem.code == "single_copy").unwrap();
     assert_eq!(problem.text, "vm1 has no usable copy: its replica on node01 has failed (EIO).");
-    assert!(problem.advice.contains("Its data on node02 may be newer"), "{}", problem.advice);
+    assert!(problem.advice.contains("failover --ignore-consistency -n node02 vm1' loses"), "{}", problem.advice);
 }
 
 #[test]
