@@ -67,3 +67,28 @@ fn a_plain_disk_never_shows_old_data() {
     cluster.ok("node01", "cardume instance grow-disk vm2 0 8m");
     assert_content(&cluster, 8, 4);
 }
+
+#[test]
+fn every_copy_of_a_plain_disk_has_what_the_guest_wrote_beyond_its_size() {
+    let cluster = up(1, false);
+    install_lvm_stand_in(&cluster, "node01");
+    let cluster = form(cluster, &["--lease=10000", "--vg-name=shm", "--enabled-disk-templates=plain,file"]);
+    crate::backups::add_target(&cluster, &format!("{}/repository", crate::backups::SHARED));
+    let ok = |line: &str| cluster.ok("node01", line);
+    // LVM rounds this up to 8 MiB.
+    ok(&format!("{ADD} -s 6m vm2"));
+    ok(&format!("yes mine | head -c 8M >{} && cardume instance deactivate-disks vm2", device(&cluster)));
+    ok("cardume instance rename --no-name-check --no-ip-check -f vm2 vm1");
+    for copy in [
+        "backup run vm1 && cardume backup restore --as vm2 -t file -n node01 vm1",
+        "instance clone -t file vm1 vm2",
+        "backup export -n node01 vm1 && cardume backup import --src-dir=vm1 -t file -n node01 --no-name-check vm2",
+        "backup export --noshutdown -n node01 vm1 && cardume backup import --src-dir=vm1 -t file -n node01 \
+         --no-name-check vm2",
+        "instance modify -t file vm1 && cardume instance clone vm1 vm2",
+    ] {
+        ok(&format!("cardume {copy} && cardume instance shutdown vm2"));
+        assert_content(&cluster, 8, 0);
+        ok("cardume instance remove -f vm2");
+    }
+}

@@ -230,6 +230,7 @@ impl Machine {
                 }
             }
             Call::GrowDisk { disk, size_mib } => self.grow(disk, *size_mib)?,
+            Call::MeasureDisk(disk) => return Ok(Reply::Mib(disk.disk.size_mib)),
             Call::ZeroVolume { .. } => return Ok(Reply::Mib(0)),
             Call::CheckReflinks { .. } => return Err(Failure::failed("its file system has no reflinks")),
             Call::NotifyResize { run, disk, .. } => {

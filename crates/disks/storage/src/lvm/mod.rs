@@ -147,6 +147,17 @@ pub async fn unzeroed(disk: &DiskSpec) -> Result<Option<Range<u64>>> {
     change(&disk.dir, move || tagged_range(&volume, volume.info()?)).await
 }
 
+/// Returns the size of a disk's volume, without what is still to be zeroed, which no guest has seen. Fails with
+/// [`Error::Missing`] or LVM's error.
+pub async fn usable_mib(disk: &DiskSpec) -> Result<u64> {
+    let volume = locate(disk)?;
+    blocking(move || {
+        let found = volume.info()?.ok_or_else(|| Error::Missing { path: volume.path() })?;
+        Ok(found.unzeroed.unwrap_or(found.bytes) / MIB)
+    })
+    .await
+}
+
 /// Records that the range which begins at `offset` is durably zeroed. Fails with LVM's error.
 pub async fn mark_zeroed(disk: &DiskSpec, offset: u64) -> Result<()> {
     let volume = locate(disk)?;

@@ -145,6 +145,7 @@ impl Agent {
                 MeasureVolume { volumes, name } => {
                     storage::lvm::adoptable(Path::new(&volumes), &name).await.map_err(to_failure)
                 },
+                MeasureDisk(disk) => self.disks.measure(&disk).await,
                 CreateDisk(disk) => self.disks.create(&disk).await,
                 RemoveDisk(disk) => self.disks.remove(&disk).await,
                 DiskAllocations { instances } => Ok(self.disks.allocations(member, &instances).await),

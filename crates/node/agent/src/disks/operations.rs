@@ -43,6 +43,11 @@ impl Disks {
         self.driver(disk)?.zero(size_mib).await
     }
 
+    /// See [`protocol::agent::Call::MeasureDisk`].
+    pub(crate) async fn measure(&self, disk: &DiskRef) -> Result<u64, Failure> {
+        storage::lvm::usable_mib(&super::spec_of(disk)).await.map_err(to_failure)
+    }
+
     pub(crate) async fn create(&self, disk: &DiskRef) -> Result<(), Failure> {
         self.driver(disk)?.create().await
     }

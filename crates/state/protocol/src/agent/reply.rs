@@ -361,7 +361,7 @@ pub enum Reply {
     Powered(bool),
     /// Success without a result.
     Done,
-    /// See [`Call::MeasureVolume`] and [`Call::ZeroVolume`]: a size in MiB.
+    /// See [`Call::MeasureVolume`], [`Call::MeasureDisk`] and [`Call::ZeroVolume`]: a size in MiB.
     Mib(u64),
     /// See [`Call::Facts`].
     Facts(Box<Facts>),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::capabilities::StorageKind;
-use model::{Instance, NodeId, State};
+use model::{Instance, Level, NodeId, State};
 #[cfg(doc)]
 use protocol::agent::Call;
 use protocol::agent::{DiskRef, NodeRpc, calls};
@@ -35,6 +35,23 @@ pub fn of_new(state: &State, instance: &Instance) -> Vec<StoredDisk> {
             instance.fill_map().is_some() && model::fill::starts_unzeroed(state, instance.disk_template, &new.disk);
     }
     disks
+}
+
+/// Returns an instance with the sizes that a copy of its disks needs. Its guest sees all of a `plain` volume, which LVM
+/// rounds up to whole extents, and which a failed growth may have extended.
+pub async fn measured(ctx: &Context, instance: &Instance) -> Result<Instance, Halt> {
+    let (state, mut measured) = (ctx.state(), instance.clone());
+    if instance.disk_template != model::DiskTemplate::Plain || state.level < Level::WHOLE_VOLUMES {
+        return Ok(measured);
+    }
+    for (disk, stored) in measured.disks.iter_mut().zip(spec::disks(&state, instance)) {
+        // The formats of the state disks have a fixed size.
+        if disk.role.is_none() {
+            let usable_mib = ctx.call(instance.primary, calls::MeasureDisk(stored)).timeout(LVM_TIMEOUT).await?;
+            disk.size_mib = disk.size_mib.max(usable_mib);
+        }
+    }
+    Ok(measured)
 }
 
 /// Creates each disk on each of its nodes, a step each.
@@ -136,7 +153,7 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
         return Ok(());
     }
     let name = ctx.state().node_name(node);
-    // A guest sees all of a `plain` volume, but copies take only the recorded size, so the two must not stay apart.
+    // A guest sees all of a `plain` volume, but policies and quotas count the recorded size, so the two must not stay apart.
     let is_cancellable = !disk.template.is_stored_in(StorageKind::Volumes) || size_mib == disk.disk.size_mib;
     // The time and the remaining MiB at the first reply and at the last progress line.
     let (mut first, mut logged) = (None, None);

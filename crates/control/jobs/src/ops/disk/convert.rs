@@ -123,6 +123,7 @@ pub(crate) async fn check(
         redundancy::check(&state, instance, *node)?;
     }
     damage::check_copy(&state, instance, instance.primary)?;
+    let instance = &volumes::measured(ctx, instance).await?;
     let secondaries = match (template.is_mirrored(), &op.remote_node) {
         (true, node) => vec![secondary_node(&state, node.as_deref(), instance.primary)?],
         (false, None) => Vec::new(),

@@ -141,6 +141,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
     damage::check_copy(&state, instance, from)?;
     let replaced = named_exports::read(ctx, name).await?;
     confirmation::announce(ctx, &named_exports::preview(&state, name, Some(instance.id), &replaced)).await?;
+    let instance = &volumes::measured(ctx, instance).await?;
     let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
     let exported = Exported::new(&state, instance, copies);
     Ok(Plan { id: instance.id, runs, online, from, to, exported })
@@ -158,8 +159,12 @@ async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt>
     }
     volumes::create_on(ctx, plan.from, &plan.exported.disks).await?;
     let of_instance = disks(&ctx.state(), find_id(&ctx.state(), plan.id)?);
-    let pairs = of_instance.into_iter().zip(plan.exported.disks.clone());
-    copy_disks(ctx, plan.id, plan.from, plan.from, pairs.collect()).await
+    let mut pairs = Vec::from_iter(of_instance.into_iter().zip(plan.exported.disks.clone()));
+    for (from, to) in &mut pairs {
+        // The plan has the measured size.
+        from.disk.size_mib = to.disk.size_mib;
+    }
+    copy_disks(ctx, plan.id, plan.from, plan.from, pairs).await
 }
 
 /// Copies each pair of disks on the instance's node, attaching the instance's disks first if they are mirrored. The

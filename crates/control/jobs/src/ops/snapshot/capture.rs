@@ -19,7 +19,7 @@ use super::take::{self, CUT_TIMEOUT};
 use crate::context::{Context, Halt, HaltExt};
 use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::common::spec::disks;
-use crate::ops::common::task;
+use crate::ops::common::{task, volumes};
 use crate::ops::instance::{current_run, find, find_id, is_running};
 use crate::ops::wrong_state;
 
@@ -261,9 +261,10 @@ async fn plan(ctx: &Context, request: Request<'_>) -> Result<Capture, Halt> {
         local_method(ctx, &state, instance).await?
     };
     let tracker = request.tracker.filter(|_| method == Method::Snapshot);
+    let measured = volumes::measured(ctx, instance).await?;
     Ok(Capture {
         id: ctx.new_uuid(),
-        instance: instance.clone(),
+        instance: measured,
         method,
         at: ctx.now(),
         frozen: false,
