@@ -156,6 +156,7 @@ fn every_use_of_a_backup_says_why_it_may_be_the_wrong_one() {
             if verb == "RESTORE" {
                 parameters["replace"] = true.into();
             }
+            parameters["backup_id"] = repository.lock()[0].0.id.clone().into();
             let lines = lab.lines(lab.run_job(op(&format!("OP_BACKUP_{verb}"), parameters)));
             assert!(lines.concat().contains(warning), "{verb}: {lines:?}");
         }

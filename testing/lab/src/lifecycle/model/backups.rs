@@ -148,6 +148,8 @@ impl Model {
         // A name alone must not lead back to the time before the instance changed sites.
         let &Backup { identity, promotion, last, may_be_marked, .. } = self.backup(label)?;
         require(!may_be_marked && !self.lost_promotions.contains(&identity))?;
+        // A comparison that finds damage puts the earlier backups in doubt, and those need an ID.
+        require(self.instances.values().all(|instance| instance.identity != identity || instance.damage.is_none()))?;
         if last == Some(LastBackup::Superseded) || promotion < self.promotion(site, identity) {
             return Some(Outcome::Fails);
         }

@@ -39,7 +39,7 @@ fn assert_replicas_hold(cluster: &Cluster, reference: &str) {
 #[track_caller]
 fn assert_next_backup_is_right(cluster: &Cluster, copy: &str) {
     let (id, _) = back_up(cluster, "node01");
-    cluster.ok("node01", &format!("cardume backup restore --as {copy} -t file -n node01 vm1"));
+    cluster.ok("node01", &format!("cardume backup restore --id {id} --as {copy} -t file -n node01 vm1"));
     assert_holds(cluster, copy, &id);
 }
 
@@ -207,6 +207,7 @@ fn a_backup_of_differing_replicas_is_marked_and_displaces_no_good_one() {
     damage(cluster, "node01");
     assert_eq!(cluster.run("node01", "cardume disk verify vm1").code(), 1);
     let (damaged, _) = back_up(cluster, "node01");
+    cluster.fails("cardume backup restore --as copy -t file -n node01 vm1", &["may hold wrong data", "--id"]);
     // Otherwise the master makes the next backup.
     cluster.ok("node01", "cardume cluster watcher pause 600");
     assert!(cluster.run("node01", "cardume disk verify --repair --from node02 vm1").stdout.contains("were copied"));

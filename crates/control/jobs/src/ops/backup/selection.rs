@@ -88,8 +88,8 @@ impl Selection<'_> {
                 describe(&newest)
             )));
         }
-        let is_suspect = matches!(newest.doubt, Some(Doubt::DamagedReplica | Doubt::Suspect | Doubt::Unexamined));
-        if let Some(warning) = newest.warning().filter(|_| is_suspect && self.backup_id.is_none()) {
+        // Without an instance only the cluster's configuration is read, and the doubts are about disks.
+        if let Some(warning) = newest.warning().filter(|_| self.instance_name.is_some() && self.backup_id.is_none()) {
             return Err(wrong_input(format!(
                 "{warning}. Nothing was changed; choose it or another one of 'cardume backup history' with --id"
             )));
@@ -193,7 +193,8 @@ mod tests {
                 "namesake" => ("instance_id", json!(Uuid::nil())),
                 "vm" => ("instance", json!(word)),
                 "same-prefix" => ("id", json!("00000000aa")),
-                "damaged" => ("doubt", json!(word)),
+                "damaged" | "suspect" | "differed" | "other_disk" => ("doubt", json!(word)),
+                "replicas_differed" => (word, json!(true)),
                 "promoted" => ("site", json!({"promotion": 1})),
                 "handover" | "superseded" => ("site", json!({"promotion": 0, "last": word})),
                 second => ("time", json!(second.parse::<u64>().unwrap() * 1_000_000)),
@@ -264,6 +265,16 @@ mod tests {
         let rows = ["foreign, own", "namesake, own", "damaged, own", "superseded"].map(|listing| (listing, Ok(0)));
         check(&cluster(), BY_ID, &rows);
         check(&cluster(), BY_ID, &[("namesake vm", NONE), ("own, same-prefix", Err("give more digits"))]);
+    }
+
+    #[test]
+    fn disks_that_may_be_wrong_are_chosen_only_by_their_id() {
+        for doubt in ["suspect", "differed", "other_disk", "replicas_differed"] {
+            check(&cluster(), BY_NAME, &[(doubt, Err("with --id"))]);
+            check(&cluster(), Selection { at: Some(200), ..BY_NAME }, &[(doubt, Err("with --id"))]);
+            check(&cluster(), BY_ID, &[(doubt, Ok(0))]);
+            check(&cluster(), Selection::default(), &[(doubt, Ok(0))]);
+        }
     }
 
     #[test]

@@ -271,7 +271,7 @@ impl<'a> Subject<'a> {
         if backup.site.promotion < self.promotion {
             return fail(format!("it has changed sites since that cluster's last backup; {choose}"));
         }
-        if matches!(backup.doubt, Some(Doubt::DamagedReplica | Doubt::Suspect | Doubt::Unexamined)) {
+        if backup.warning().is_some() {
             return fail(format!("its backup {} may hold wrong data; {choose}", short_id(&backup.id)));
         }
         if state.instance_by_name(self.name).is_some() {
