@@ -9,7 +9,7 @@ use protocol::backups::BackupEntry;
 use protocol::format::natural_cmp;
 use protocol::health::Code;
 use protocol::op::{OpId, StandbyFollow, StandbyUpdate, system_job};
-use protocol::standby::{CopyInfo, CopyState, age_s, has_lost_undo, missing_copies, wanted_backup};
+use protocol::standby::{CopyInfo, CopyState, age_s, has_lost_undo, held_damage, missing_copies, wanted_backup};
 
 /// Maximum number of unfinished updates.
 const MAX_UPDATES: usize = 2;
@@ -108,7 +108,9 @@ pub fn due_updates(state: &State, target: &str, backups: &[BackupEntry], now: Ti
         let Some(held) = copy.content.as_ref().filter(|_| copy.settings.target == target) else { return false };
         let source = copy.settings.source.as_ref();
         let wanted = source.and_then(|source| wanted_backup(&state.sites, instance.id, source.id, backups, now));
-        (copy.undo.is_some() || wanted.is_some_and(|backup| backup.id != held.backup || copy.failure.is_some()))
+        let is_behind = wanted.is_some_and(|backup| backup.id != held.backup || copy.failure.is_some());
+        // Without a better backup that update fails, and so reports the damage.
+        (copy.undo.is_some() || is_behind || held_damage(copy, backups).is_some())
             && copy.failure.as_ref().is_none_or(|failed| failed.at.has_elapsed(RETRY_DELAY_S, now))
             && !ops.iter().any(|(_, op)| op.standby_names().contains(&&instance.name))
     };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::backup::Failed;
+use model::backup::{Doubt, Failed};
 use model::instance_list::{InstanceList, LastState};
 use model::standby::{Content, LastBackup, Promotion, Sites, StandbyChange, Subscription, is_plausible};
 use model::{Command, InstanceId, State, Timestamp, Uuid};
@@ -113,6 +113,14 @@ pub fn wanted_backup<'a>(
             && backup.warning().is_none()
             && of_same_source.is_none_or(|content| is_later(backup, content))
     })
+}
+
+/// Returns a sentence, without a full stop, if the source has marked the backup that a copy holds (C18).
+pub fn held_damage(copy: &model::standby::StandbyCopy, all: &[BackupEntry]) -> Option<String> {
+    let source = copy.settings.source.as_ref()?;
+    let held = copy.content.as_ref().filter(|held| held.made_by == source.id)?;
+    let backup = all.iter().find(|backup| backup.id == held.backup)?;
+    backup.warning().filter(|_| matches!(backup.doubt, Some(Doubt::DamagedReplica | Doubt::Suspect)))
 }
 
 /// Returns the name and the backup of each instance that a subscription covers, and that this cluster lacks.

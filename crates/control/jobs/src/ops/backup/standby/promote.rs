@@ -67,6 +67,9 @@ fn consequences(state: &State, instance: &Instance, now: Timestamp) -> String {
         ),
         None => format!("{name} continues with the data that it last had here, and must not run at another site."),
     };
+    if let Some(failed) = held.and_then(|(copy, _)| copy.failure.as_ref()) {
+        text += &format!(" Its last update has failed: {}.", failed.text);
+    }
     let is_later = |other: &&Promotion| held.is_none_or(|(_, content)| other.number > content.note.promotion);
     if let Some(other) = state.sites.elsewhere.get(&instance.id).filter(is_later) {
         text += &format!(" Cluster '{}' has promoted it at {}.", other.site.name, date_time_utc(other.at));

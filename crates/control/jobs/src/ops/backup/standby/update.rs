@@ -12,7 +12,7 @@ use protocol::agent::{BackupProgress, BackupTask, Onto};
 use protocol::backups::{BackupEntry, incomplete_listing};
 use protocol::op::replies::HeldBackup;
 use protocol::op::{BackupRestore, InstanceGrowDisk, StandbyUpdate};
-use protocol::standby::{has_lost_undo, news, wanted_backup};
+use protocol::standby::{has_lost_undo, held_damage, news, wanted_backup};
 
 use super::received::{self, NetworkMap, Received};
 use super::{change, copy_of, describe, read_target, report, survey, undo, with_outcome};
@@ -75,6 +75,13 @@ pub(super) async fn to_newest(ctx: &Context, id: InstanceId, mode: Mode) -> Resu
             None if mode == Mode::Full || has_lost_undo(&ctx.state(), id) => {
                 Err(wrong_state("The target has neither the copy's backup nor a newer one. Nothing was changed").into())
             }
+            None => match held_damage(copy_of(&ctx.state(), id)?.0, &all) {
+                Some(damage) => Err(wrong_state(format!(
+                    "{damage}. The copy keeps that data until its source has repaired the disk and made a new backup"
+                ))
+                .into()),
+                None => Ok(None),
+            },
             chosen => Ok(chosen),
         }
     };
