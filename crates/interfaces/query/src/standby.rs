@@ -196,3 +196,30 @@ pub fn unmarked(state: &State, repository_id: &str, marks: &[Promotion]) -> Vec<
     };
     state.sites.promoted.values().filter(|own| own.repository_id == repository_id && !is_marked(own)).cloned().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use model::Uuid;
+    use model::backup::Doubt;
+    use model::standby::{Content, CopySettings, Site};
+    use model::testing::{INSTANCE, mirrored};
+
+    use super::*;
+
+    #[test]
+    fn an_update_is_due_when_the_source_has_marked_the_held_backup() {
+        let (mut state, made_by) = (mirrored("cc", 2), Uuid::from_u128(99));
+        let entry = serde_json::json!({"id": "held", "instance": "vm1", "instance_id": INSTANCE, "cluster": "a",
+            "cluster_id": made_by, "time": 50, "frozen": false, "disks": []});
+        let held: BackupEntry = serde_json::from_value(entry).unwrap();
+        let (start_order, connections, disks, services, undo, test, failure) = Default::default();
+        let (backup, time, note) = (held.id.clone(), held.time, held.site);
+        let content = Some(Content { backup, time, made_by, note, start_order, connections, disks, services });
+        let settings =
+            CopySettings { source: Some(Site { id: made_by, name: "a".into() }), ..CopySettings::new("nas") };
+        state.sites.copies.insert(INSTANCE, StandbyCopy { settings, content, undo, test, failure });
+        let due = |doubt| due_updates(&state, "nas", &[BackupEntry { doubt, ..held.clone() }], time).len();
+        // Damage in the repository does not reach what the copy has fetched before.
+        assert_eq!([None, Some(Doubt::Damaged), Some(Doubt::DamagedReplica)].map(due), [0, 0, 1]);
+    }
+}

@@ -78,7 +78,7 @@ fn every_copy_of_a_plain_disk_has_what_the_guest_wrote_beyond_its_size() {
     // LVM rounds this up to 8 MiB.
     ok(&format!("{ADD} -s 6m vm2"));
     ok(&format!("yes mine | head -c 8M >{} && cardume instance deactivate-disks vm2", device(&cluster)));
-    ok("cardume instance rename --no-name-check --no-ip-check -f vm2 vm1");
+    ok("cardume instance rename --no-name-check --no-ip-check vm2 vm1");
     for copy in [
         "backup run vm1 && cardume backup restore --as vm2 -t file -n node01 vm1",
         "instance clone -t file vm1 vm2",

@@ -104,13 +104,7 @@ fn a_failed_test_is_recorded_until_one_passes() {
 #[test]
 fn a_copy_whose_backup_is_marked_fails_until_it_has_a_better_one() {
     let lab = Lab::after(with_copy);
-    let is_due = || {
-        let all = Vec::from_iter(lab.machine(1).repository.lock().iter().map(|(backup, _)| backup.clone()));
-        !query::standby::due_updates(&lab.state(), "nas", &all, last_backup(&lab).time).is_empty()
-    };
-    assert!(!is_due());
     lab.machine(1).repository.lock().last_mut().unwrap().0.doubt = Some(model::backup::Doubt::DamagedReplica);
-    assert!(is_due());
     lab.run(update()).unwrap_err();
     assert!(record(&lab).failure.unwrap().text.contains("holds wrong data"));
     publish(&lab, "second", |_, _| {});
