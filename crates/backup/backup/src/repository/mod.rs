@@ -2,6 +2,7 @@
 
 pub(crate) mod blobs;
 mod cache;
+mod chunk_list;
 pub(crate) mod crypto;
 pub(crate) mod full_index;
 pub(crate) mod index;

@@ -34,6 +34,7 @@ pub(crate) struct Node {
     gid: u32,
     #[serde(default)]
     size: u64,
+    #[serde(with = "super::chunk_list")]
     pub content: Vec<Id>,
 }
 
