@@ -7,9 +7,12 @@ use protocol::op::{
 };
 use protocol::operation::Operation::Job;
 
+use crate::forms::current::is_unchanged;
 use crate::forms::definition::Kind::{Hidden, Number, Object, Paragraphs, Size};
 use crate::forms::definition::{ACTION, Action, Field, Source, bound};
+use crate::forms::draft::Invalid;
 use crate::forms::parameter::fixed;
+use crate::i18n::t;
 
 pub(super) const ON_INSTANCE: Action = Action { back: "/ui/instances/{name}", ..ACTION };
 pub(super) const MODIFY: Action = Action { operation: Job(OpId::InstanceSetParams), ..ON_INSTANCE };
@@ -124,6 +127,10 @@ pub(super) const ALL: &[Action] = &[
             bound!("restart", "Shut it down, and start it again", InstanceRename.restart),
         ],
         sends_changes_only: true,
+        finish: |values, _| match is_unchanged(values, "instance") {
+            true => Err(Invalid { field: "instance", text: t("Enter another name.").into() }),
+            false => Ok(()),
+        },
         back: "/ui/instances/{instance}",
         ..ACTION
     },

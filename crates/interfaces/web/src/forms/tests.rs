@@ -119,6 +119,13 @@ async fn a_list_that_somebody_else_has_changed_is_not_replaced() {
 }
 
 #[tokio::test]
+async fn a_rename_with_only_an_option_changed_asks_for_the_name() {
+    let mut form = Form::open("instance-rename").await;
+    assert_eq!(form.submit(&[("restart", "on")]).await, None);
+    assert!(form.html.contains("Enter another name."), "{}", form.html);
+}
+
+#[tokio::test]
 async fn forms_open_with_the_current_values() {
     for (id, field, value) in [
         ("instance-grow", "size", "1.5"),
