@@ -329,6 +329,16 @@ fn an_instance_is_changed() {
 }
 
 #[test]
+fn a_size_of_zero_is_refused_at_its_own_parameter() {
+    let lab = Lab::with(created("vm1", false));
+    for (name, parameter) in [("vcpus", "beparams/vcpus"), ("minmem", "beparams/memory")] {
+        let op = json!({"OP_ID": "OP_INSTANCE_SET_PARAMS", "instance_name": "vm1", "beparams": {name: 0}});
+        let failure = lab.run(serde_json::from_value(op).unwrap()).unwrap_err();
+        assert_eq!(failure.cause.parameter.as_deref(), Some(parameter), "{}", failure.text);
+    }
+}
+
+#[test]
 fn the_preview_warns_of_a_server_that_is_not_on_the_replication_network_of_the_others() {
     let linked = model::State::clone(&Lab::new().state());
     let mut unlinked = linked.clone();

@@ -111,7 +111,8 @@ fn a_nic_that_enters_or_leaves_a_private_network_gives_up_its_address() {
     lab.run_to_success(instance("vm1", json!({"network": "a", "ip": "10.9.0.9"})));
     for (network, expected) in [("a", Some("10.9.0.9")), ("b", Some("10.8.0.2")), ("none", None)] {
         let nics = json!([["modify", 0, {"network": network}]]);
-        lab.run_to_success(op("OP_INSTANCE_SET_PARAMS", json!({"instance_name": "vm1", "nics": nics})));
+        let job = lab.run_to_success(op("OP_INSTANCE_SET_PARAMS", json!({"instance_name": "vm1", "nics": nics})));
+        assert_eq!(lab.lines(job).iter().any(|line| line.contains("The NIC gives up 10.")), network != "a");
         assert_eq!(lab.instance("vm1").unwrap().nics[0].ip.as_deref(), expected);
     }
 }

@@ -182,7 +182,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     let beparams = checked(params::BACKEND, &op.beparams).at("beparams")?;
     let mut after = instance.beparams.clone();
     overlay(&mut after, &beparams);
-    check_memory_bounds(&state.filled_beparams(&after)).at("beparams/memory")?;
+    check_memory_bounds(&state.filled_beparams(&after))?;
     let mut next = Instance { beparams: after, ..instance.clone() };
     overlay(&mut next.hvparams, &hvparams);
     check_running(&state, &next, op)?;
@@ -223,7 +223,14 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     if !op.nics.is_empty() {
         let mut nics = instance.nics.clone();
         for request in &op.nics {
+            let before = nics.clone();
             change_nic(ctx, &state, &mut nics, request, &mut summary).at("nics")?;
+            let has_none_now = |old: &&Nic| nics.iter().any(|new| new.uuid == old.uuid && new.ip.is_none());
+            let dropped = before.iter().filter(has_none_now).find_map(|old| old.ip.as_deref());
+            if let Some(ip) = dropped.filter(|_| request.nic.ip.is_none()) {
+                ctx.warn(format!("The NIC gives up {ip}, because a private network shares no address with another"))
+                    .await?;
+            }
         }
         next.nics.clone_from(&nics);
         change.nics = Some(nics);

@@ -95,7 +95,7 @@ pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<Node
         sectors::default_to_small(&state, &hypervisor, &mut hvparams);
     }
     let beparams = params::check(params::BACKEND, &op.beparams).map_err(|error| refused("beparams", error))?;
-    check_memory_bounds(&state.filled_beparams(&beparams)).at("beparams/memory")?;
+    check_memory_bounds(&state.filled_beparams(&beparams))?;
     let nics = plan_nics(ctx, &state, &op.nics)?;
     let given_nodes = match (only_node, &op.pnode) {
         (Some(node), _) if template.is_mirrored() => {
@@ -487,13 +487,13 @@ pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
     let value = |name: &str| filled.get(name).and_then(ParamValue::as_int).unwrap_or(0);
     let (least, most) = (value("minmem"), value("maxmem"));
     if least > most {
-        return Err(wrong_input(format!("minmem ({least} MiB) is more than maxmem ({most} MiB)")));
+        return Err(wrong_input(format!("minmem ({least} MiB) is more than maxmem ({most} MiB)")).at("beparams/memory"));
     }
     if least < 1 {
-        return Err(wrong_input("An instance needs at least 1 MiB of memory"));
+        return Err(wrong_input("An instance needs at least 1 MiB of memory").at("beparams/memory"));
     }
     if value("vcpus") < 1 {
-        return Err(wrong_input("An instance needs at least one virtual CPU"));
+        return Err(wrong_input("An instance needs at least one virtual CPU").at("beparams/vcpus"));
     }
     Ok(())
 }
