@@ -186,7 +186,7 @@ fn a_change_that_needs_a_server_is_followed_by_the_same_checks() {
         lab.run_to_success(opcode("OP_POOL_ADD", json!({"pool_name": "hdd", "directory": "/srv/hdd"})));
         for (name, start) in [("up", true), ("down", false)] {
             let settings = json!({
-                "instance_name": name, "disk_template": "drbd", "disks": [{"size": 128}], "no_install": true,
+                "instance_name": name, "disk_template": "drbd", "disks": [{"size": 128}], "os_type": "busybox+default",
                 "name_check": false, "pnode": "node02", "snode": "node04", "start": start,
             });
             lab.run_to_success(opcode("OP_INSTANCE_CREATE", settings));

@@ -99,6 +99,7 @@ impl Fixture {
 #[test]
 fn a_failed_member_is_named_and_so_is_the_cure_if_it_was_the_last() {
     let mut fixture = Fixture::new();
+    fixture.state.level = model::Level::FAILED_MEMBERS;
     fixture.observed.failed.insert((fixture.disk(), NodeId(2)), "EIO".into());
     let now = fixture.why("vm5").now.join(" ");
     assert!(now.contains("; the replica on node02 has failed (EIO).") && !now.contains("no usable copy"), "{now}");

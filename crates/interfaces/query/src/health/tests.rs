@@ -133,7 +133,9 @@ impl Fixture {
 
     fn outdate(&mut self) -> &mut Self {
         let mirror = self.state.instances.get_mut(&INSTANCE).unwrap().disks[0].mirror.as_mut().unwrap();
-        mirror.replicas.get_mut(&rid(2)).unwrap().member = None;
+        let replica = mirror.replicas.get_mut(&rid(2)).unwrap();
+        (replica.member, replica.left) = (None, mirror.ver.next());
+        mirror.ver = replica.left.next();
         self
     }
 

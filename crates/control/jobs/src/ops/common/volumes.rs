@@ -41,7 +41,8 @@ pub fn of_new(state: &State, instance: &Instance) -> Vec<StoredDisk> {
 /// rounds up to whole extents, and which a failed growth may have extended.
 pub async fn measured(ctx: &Context, instance: &Instance) -> Result<Instance, Halt> {
     let (state, mut measured) = (ctx.state(), instance.clone());
-    if instance.disk_template != model::DiskTemplate::Plain || state.level < Level::WHOLE_VOLUMES {
+    let template = instance.disk_template;
+    if !template.is_stored_in(StorageKind::Volumes) || template.is_mirrored() || state.level < Level::WHOLE_VOLUMES {
         return Ok(measured);
     }
     for (disk, stored) in measured.disks.iter_mut().zip(spec::disks(&state, instance)) {
