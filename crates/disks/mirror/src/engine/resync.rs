@@ -212,8 +212,10 @@ impl Primary {
         let marks = base.boot.marks.get(&peer.slot).filter(|marks| marks.rid == rid && marks.since <= left);
         let has_missed_nothing = marks.is_some_and(|marks| marks.bits.is_empty()) && base.window().is_empty();
         let is_same_boot = peer.boot.as_ref() == Some(&state.boot);
-        let has_lost_nothing =
-            state.window.as_ref().is_some_and(Vec::is_empty) && (is_same_boot || peer.recent.is_empty());
+        let has_lost_nothing = match &state.window {
+            Some(window) => window.is_empty() && (is_same_boot || peer.recent.is_empty()),
+            None => (peer.exact || state.active.is_empty()) && peer.recent.is_empty(),
+        };
         !(has_missed_nothing && (peer.local || has_lost_nothing)) || view.mirror.rewound.contains_key(&rid)
     }
 
