@@ -118,7 +118,11 @@ fn pairs(edit: &Edit<'_>, key: &str, option: &str) -> Result<Vec<(Value, Value)>
 pub(super) fn change(edit: &mut Edit<'_>, instance: &Value) -> Result<(), Fault> {
     let stored = edit.state.instance_by_name(edit.name).into_iter().flat_map(guest_disks);
     let stored = Vec::from_iter(stored.map(|(index, disk)| (index, disk.id)));
-    for (position, (old, new)) in pairs(edit, "disks", "--disk")?.into_iter().enumerate() {
+    let disks = pairs(edit, "disks", "--disk")?;
+    // Only together can several disks enter or leave Ceph.
+    let follows_first = |(old, new): &(Value, Value)| old["pool"] != new["pool"] && new["pool"] == disks[0].1["pool"];
+    let move_together = stored.len() > 1 && disks.iter().take(stored.len()).all(follows_first);
+    for (position, (old, new)) in disks.into_iter().enumerate() {
         let Some((index, id)) = stored.get(position) else {
             edit.job(OpId::InstanceSetParams, instance, &json!({"disks": [["add", new]]}))?;
             continue;
@@ -137,7 +141,7 @@ pub(super) fn change(edit: &mut Edit<'_>, instance: &Value) -> Result<(), Fault>
         if !is_unset(&settings) {
             edit.job(OpId::InstanceSetParams, instance, &json!({"disks": [["modify", index, settings]]}))?;
         }
-        if let Some(pool) = changed.get("pool") {
+        if let Some(pool) = changed.get("pool").filter(|_| position == 0 || !move_together) {
             let storage = typed::<DiskTemplate>("disk_template", &edit.old["disk_template"])?.capabilities().storage;
             if !matches!(storage, Some(StorageKind::Replicas | StorageKind::Ceph)) {
                 return Err(fault(&format!("disks/{position}/pool"), "Only mirrored disks and those in Ceph can move"));
@@ -145,10 +149,12 @@ pub(super) fn change(edit: &mut Edit<'_>, instance: &Value) -> Result<(), Fault>
             edit.job(
                 OpId::InstanceMoveDisk,
                 instance,
-                &json!({"disk": index, "pool": pool.as_str().unwrap_or("default")}),
+                &json!({"disk": (!move_together).then_some(index), "pool": pool.as_str().unwrap_or("default")}),
             )?;
         }
         if let Some(size) = changed.get("size") {
+            // A move to or from Ceph makes a new disk.
+            let id = changed.get("pool").is_none().then_some(id);
             edit.job(
                 OpId::InstanceGrowDisk,
                 instance,

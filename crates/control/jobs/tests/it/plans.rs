@@ -31,6 +31,7 @@ fn a_plan_makes_the_checks_that_follow_the_choice_of_nodes() {
     let one = |settings: Value| json!({"instances": {"a": instance(settings)}});
     let at = |ip: &str| instance(json!({"nics": [{"network": "a", "ip": ip}]}));
     let image = json!([{"size": 128, "image": {"from": "file", "node": "node01", "path": "/srv/a.img"}}]);
+    let without_size = json!([{"image": image[0]["image"]}]);
     let from_image = instance(json!({"disks": image, "nics": [{"network": "a", "ip": "10.9.0.7"}]}));
     let private = |name: &str| {
         one(json!({"os_type": "busybox+default", "osparams": {"key": "a"}, "osparams_private": {name: "env:A"}}))
@@ -56,6 +57,8 @@ fn a_plan_makes_the_checks_that_follow_the_choice_of_nodes() {
         (json!({"instances": {"a": at("10.9.0.7"), "b": at("10.9.0.7")}}), Some(("b", "10.9.0.7"))),
         (json!({"instances": {"a": from_image, "b": at("10.9.0.8")}}), None),
         (json!({"instances": {"a": from_image, "b": at("10.9.0.7")}}), Some(("b", "10.9.0.7"))),
+        (one(json!({"disks": without_size})), None),
+        (one(json!({"disks": without_size, "disk_template": "file"})), Some(("a", "violates policy"))),
         (private("other"), None),
         (private("key"), Some(("a", "both public and private"))),
         (project(2), None),
@@ -184,9 +187,10 @@ fn a_change_that_needs_a_server_is_followed_by_the_same_checks() {
         services::set_up(lab);
         lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
         lab.run_to_success(opcode("OP_POOL_ADD", json!({"pool_name": "hdd", "directory": "/srv/hdd"})));
-        for (name, start) in [("up", true), ("down", false)] {
+        for (name, start, count) in [("up", true, 1), ("down", false, 1), ("two", false, 2)] {
+            let disks = vec![json!({"size": 128}); count];
             let settings = json!({
-                "instance_name": name, "disk_template": "drbd", "disks": [{"size": 128}], "os_type": "busybox+default",
+                "instance_name": name, "disk_template": "drbd", "disks": disks, "os_type": "busybox+default",
                 "name_check": false, "pnode": "node02", "snode": "node04", "start": start,
             });
             lab.run_to_success(opcode("OP_INSTANCE_CREATE", settings));
@@ -205,7 +209,8 @@ fn a_change_that_needs_a_server_is_followed_by_the_same_checks() {
         (json!({}), "down", json!({"hvparams": {"ft": true}})),
         (json!({}), "new", adopted),
         (ceph.clone(), "new", json!({"disk_template": "rbd", "disks": [{"size": 64}]})),
-        (ceph.clone(), "down", json!({"disks": [{"pool": "ceph"}]})),
+        (ceph.clone(), "down", json!({"disks": [{"pool": "ceph", "size": 256}]})),
+        (ceph.clone(), "two", json!({"disks": [{"pool": "ceph"}, {"pool": "ceph", "size": 256}]})),
     ] {
         for (ip, is_good) in [("10.9.0.7", true), ("10.8.0.7", false)] {
             let mut document = json!({"pools": pools, "instances": {name: settings}});

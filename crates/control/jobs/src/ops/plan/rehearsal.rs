@@ -11,6 +11,7 @@ use std::sync::Arc;
 use configuration::{Operation, text};
 use futures::FutureExt as _;
 use model::capabilities::StorageKind;
+use model::policy::Spec;
 use model::{
     AdminState, Command, ErrorReason, Group, Instance, InstanceChange, Job, JobStatus, Op, Provision, Secret, State,
 };
@@ -130,12 +131,15 @@ impl<'a> Rehearsal<'a> {
         }
         let mut attempt = self.attempt(change, opcode);
         let mut refusal = self.refusal(change, opcode, &attempt);
-        if refusal.is_none()
-            && attempt.planned.is_none()
-            && let Some(blank) = with_stand_ins(opcode)
-        {
-            attempt = self.attempt(change, &blank);
-            refusal = self.refusal(change, &blank, &attempt);
+        if refusal.is_none() && attempt.planned.is_none() {
+            let sizes = least_disk_sizes(&self.scratch.state());
+            for blank in sizes.into_iter().filter_map(|size_mib| with_stand_ins(opcode, size_mib)) {
+                attempt = self.attempt(change, &blank);
+                refusal = self.refusal(change, &blank, &attempt);
+                if refusal.is_none() {
+                    break;
+                }
+            }
         }
         if refusal.is_none() && matches!(attempt.outcome, Some(Err(_))) && change.references.is_empty() {
             self.untried.insert(text::title(change));
@@ -360,17 +364,24 @@ fn asks_for_room(state: &State, opcode: &Opcode) -> bool {
     }
 }
 
+/// Returns the smallest disk of each range of each policy. If any size is allowed, one of these is.
+fn least_disk_sizes(state: &State) -> BTreeSet<u64> {
+    let ranges = state.groups.keys().flat_map(|group| state.policy(Some(*group)).minmax);
+    let least = ranges.map(|bounds| bounds.min.get(&Spec::DiskSize).copied().unwrap_or_default().max(1));
+    Some(BTreeSet::from_iter(least)).filter(|sizes| !sizes.is_empty()).unwrap_or([1].into())
+}
+
 /// Returns the opcode without what only a server can read or judge: images, adopted volumes and the keys of Ceph. `None`
-/// if it has none of these.
-fn with_stand_ins(opcode: &Opcode) -> Option<Opcode> {
+/// if it has none of these. A disk whose size is not given gets `size_mib`.
+fn with_stand_ins(opcode: &Opcode, size_mib: u64) -> Option<Opcode> {
     let mut blank = opcode.clone();
     match &mut blank {
         Opcode::InstanceCreate(op) => {
-            let InstanceCreate { disks, no_install, ignore_ipolicy, .. } = &mut **op;
+            let InstanceCreate { disks, no_install, .. } = &mut **op;
             for disk in disks.iter_mut().filter(|disk| disk.image.is_some() || disk.adopt.is_some()) {
                 (disk.image, disk.adopt, *no_install) = (None, None, true);
                 if disk.size == 0 {
-                    (disk.size, *ignore_ipolicy) = (1, true);
+                    disk.size = size_mib;
                 }
             }
         }
