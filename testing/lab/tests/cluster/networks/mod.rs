@@ -17,7 +17,9 @@ pub fn floating(cluster: &Cluster, node: &str) -> Vec<String> {
 
 /// Returns everything that these features may change in a node's kernel.
 fn footprint(cluster: &Cluster, node: &str) -> String {
-    cluster.run(node, "nft list tables; ip -4 -br address; grep . /proc/sys/net/ipv4/conf/*/forwarding").stdout
+    // The tap of a start trial comes and goes at any time.
+    let forwarding = "grep -s . /proc/sys/net/ipv4/conf/*/forwarding | grep -v starttrial";
+    cluster.run(node, &format!("nft list tables; ip -4 -br address; {forwarding}")).stdout
 }
 
 /// Has another program listen on a UDP port of all of a node's addresses, until the result is dropped.
