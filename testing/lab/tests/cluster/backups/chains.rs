@@ -68,8 +68,11 @@ fn a_scheduled_backup_takes_no_bad_block_from_the_secondary() {
     back_up(&cluster, "node01");
     cluster.ok("node02", "dd if=/dev/zero of=$(find /var/lib/cardume -name '*.data') bs=4k count=1 conv=notrunc,fsync");
     cluster.ok("node01", "cardume backup schedule set --every 1d nightly vm1");
-    assert_eq!(after_jobs(&cluster, 2).len(), 2);
-    assert_newest_is_current(&cluster);
+    let [_, newest] = &after_jobs(&cluster, 2)[..] else { panic!("there are not two backups") };
+    let restore = "cardume backup restore --as copy -t file -n node01 vm1";
+    cluster.fails(restore, &["while the replicas may have differed", "--id"]);
+    cluster.ok("node01", &format!("{restore} --id {newest}"));
+    assert_holds(&cluster, "copy", "now");
     wait_for_problem(&cluster, "node01", "backup_differed");
     assert!(history(&cluster, "node01").iter().all(|backup| backup.doubt.is_none()));
     back_up(&cluster, "node01");
