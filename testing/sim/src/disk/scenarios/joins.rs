@@ -138,7 +138,8 @@ fn a_replica_that_was_slow_joins_if_it_is_the_only_good_one() {
     world.nodes[node].stalled = false;
     assert_progress(&mut world);
     world.nodes[1 - node].broken = true;
-    world.run_until("the suspension", |world| status(world, 1 - node).suspended);
+    // Not until a suspension: that needs a failed write, and the guest may wait only for reads.
+    world.run_for(1_000);
     world.log_down = false;
     assert_progress(&mut world);
     assert_eq!(world.log.mirror().in_sync(), [rid(node)].into());
