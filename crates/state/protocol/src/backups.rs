@@ -347,7 +347,7 @@ impl BackupEntry {
                 "may hold another disk's data: version 0.8.0 or older made it after a disk was removed or inserted"
             }
             Some(Doubt::Differed) => {
-                "may hold wrong data: the next backup found other data where nothing had been written"
+                "may hold wrong data: a later backup found other data where nothing had been written"
             }
             Some(Doubt::Damaged) => "is damaged",
             Some(Doubt::DamagedReplica) => "holds wrong data: it has the blocks in which a replica was found damaged",

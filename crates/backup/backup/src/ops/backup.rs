@@ -51,13 +51,15 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
     let mut pass =
         |plans: &mut [Plan<'_>]| store(repository, request, time, plans).inspect(|stored| bytes_stored += stored.bytes);
     let mut stored = pass(&mut plans)?;
-    if plans.iter().any(|plan| plan.bytes_differing > 0) {
-        for plan in plans.iter_mut().filter(|plan| plan.bytes_differing > 0) {
-            doubts.extend(plan.parent.map(|parent| (parent.id, Doubt::Differed)));
+    if plans.iter().any(|plan| !plan.differing.is_empty()) {
+        for plan in plans.iter_mut().filter(|plan| !plan.differing.is_empty()) {
             plan.compare(0..plan.layout.chunks());
             plan.full_read = Some("it differs from the previous backup where nothing was written".into());
         }
         stored = pass(&mut plans)?;
+    }
+    for plan in &plans {
+        doubts.extend(plan.backups_that_differ(repository, &earlier)?.into_iter().map(|id| (id, Doubt::Differed)));
     }
     // The check notes each bad pack, so the next pass no longer knows its chunks.
     if request.read_back && !is_readable(repository, &stored, &plans)? {
@@ -261,7 +263,8 @@ struct Plan<'a> {
     cursor: usize,
     full_read: Option<String>,
     bytes_read: u64,
-    bytes_differing: u64,
+    /// Those of `expected` that had another ID.
+    differing: Vec<(usize, Id)>,
 }
 
 impl<'a> Plan<'a> {
@@ -286,7 +289,7 @@ impl<'a> Plan<'a> {
             Ok(Baseline { parent, chunks, cursor }) => (Some(parent), chunks, cursor),
             Err(_) => (None, vec![Id::default(); layout.chunks()], 0),
         };
-        let (to_read, expected, bytes_read, bytes_differing) = Default::default();
+        let (to_read, expected, bytes_read, differing) = Default::default();
         Ok(Self {
             source,
             disk,
@@ -299,7 +302,7 @@ impl<'a> Plan<'a> {
             cursor,
             full_read,
             bytes_read,
-            bytes_differing,
+            differing,
         })
     }
 
@@ -389,15 +392,34 @@ impl<'a> Plan<'a> {
         })?;
         self.bytes_read += self.bytes_to_read();
         self.to_read.clear();
-        let differing = self.expected.drain(..).filter(|(chunk, id)| self.chunks[*chunk] != *id);
-        self.bytes_differing += differing.map(|(chunk, _)| self.layout.len(chunk)).sum::<u64>();
+        self.differing.extend(self.expected.drain(..).filter(|(chunk, id)| self.chunks[*chunk] != *id));
         Ok(())
     }
 
+    /// Returns the parent if it differs from the disk, and the backups from which it has inherited such a chunk.
+    fn backups_that_differ(&self, repository: &Repository, earlier: &[Snapshot]) -> Result<Vec<Id>> {
+        let Some(parent) = self.parent.filter(|_| !self.differing.is_empty()) else { return Ok(Vec::new()) };
+        let since = self.source.changes.as_ref().map(|changes| &changes.since);
+        let identity =
+            parent.disks.iter().find(|disk| disk.checkpoint.as_ref() == since).and_then(StoredDisk::identity);
+        let mut found = vec![parent.id];
+        for older in earlier.iter().rev().skip_while(|snapshot| snapshot.id != parent.id).skip(1) {
+            let is_same = |disk: &&StoredDisk| disk.identity() == identity && disk.layout == self.layout;
+            let Some(disk) = older.disks.iter().find(is_same) else { break };
+            let chunks = Tree::load(&repository.files, older.tree).and_then(|mut tree| tree.take_disk(disk));
+            repository.meter.tick();
+            match unless_damaged(chunks)? {
+                Some(chunks) if self.differing.iter().any(|(chunk, id)| chunks[*chunk] == *id) => found.push(older.id),
+                Some(_) => break,
+                None => {}
+            }
+        }
+        Ok(found)
+    }
+
     fn finish(self) -> (StoredDisk, DiskReport) {
-        let Self {
-            source: DiskSource { name, checkpoint, .. }, layout, full_read, bytes_read, bytes_differing, ..
-        } = self;
+        let Self { source: DiskSource { name, checkpoint, .. }, layout, full_read, bytes_read, differing, .. } = self;
+        let bytes_differing = differing.iter().map(|(chunk, _)| layout.len(*chunk)).sum();
         (
             StoredDisk { name: name.clone(), layout, checkpoint: checkpoint.clone() },
             DiskReport { name: name.clone(), size: layout.size, bytes_read, full_read, bytes_differing },

@@ -110,6 +110,8 @@ async fn an_old_backup_is_in_doubt_if_a_disk_has_grown_to_the_size_of_the_one_wh
 #[tokio::test]
 async fn a_difference_in_unchanged_data_is_found_within_the_period_even_if_the_clock_stands_still() {
     let (fixture, mut content) = (Fixture::new().await, [random(1, 3 * MIB), vec![0; MIB]].concat());
+    // The oldest backup has other data in both places.
+    fixture.run(after(None, fixture.image("source", &random(2, 4 * MIB)))).await;
     let mut last = fixture.run(after(None, fixture.image("source", &content))).await;
     content[2 * MIB] ^= 1;
     content[3 * MIB] = 1;
@@ -128,7 +130,8 @@ async fn a_difference_in_unchanged_data_is_found_within_the_period_even_if_the_c
         assert_eq!((last.disks[0].bytes_read >> 20, last.disks[0].bytes_differing >> 20), (read_mib, differing_mib));
     }
     fixture.assert_holds(&last, &content).await;
-    assert_eq!(doubts(&fixture).await, [None, None, None, Some(Doubt::Differed), None, None]);
+    let differed = Some(Doubt::Differed);
+    assert_eq!(doubts(&fixture).await, [None, differed, differed, differed, differed, None, None]);
 }
 
 #[tokio::test]
