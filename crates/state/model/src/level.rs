@@ -162,8 +162,8 @@ impl Level {
     pub const IMPORT_HOSTS: Self = Self(10);
     /// An instance that is created with a CD gets a tablet as its pointing device.
     pub const INSTALLER_TABLET: Self = Self(10);
-    /// Backups and copies of a `plain` disk take its whole volume.
-    pub const WHOLE_VOLUMES: Self = Self(10);
+    /// Backups and copies of a disk take all that its guest can have written, also beyond its recorded size.
+    pub const WHOLE_DISKS: Self = Self(10);
 
     /// The lowest level at which a cluster runs: that of the previous release.
     pub const MIN: Self = Self(9);

@@ -69,15 +69,30 @@ fn a_plain_disk_never_shows_old_data() {
 }
 
 #[test]
+fn every_copy_of_a_file_that_has_outgrown_its_recorded_size_is_whole() {
+    let cluster = formed_with_shared_storage(1, false);
+    cluster.ok("node01", &format!("{} -s 6m vm2", ADD.replace("plain", "file")));
+    cluster.ok("node01", "truncate -s 8M /srv/ganeti/file-storage/vm2/*");
+    assert_copies_have_8_mib(&cluster);
+}
+
+#[test]
 fn every_copy_of_a_plain_disk_has_what_the_guest_wrote_beyond_its_size() {
     let cluster = up(1, false);
     install_lvm_stand_in(&cluster, "node01");
-    let cluster = form(cluster, &["--lease=10000", "--vg-name=shm", "--enabled-disk-templates=plain,file"]);
-    crate::backups::add_target(&cluster, &format!("{}/repository", crate::backups::SHARED));
-    let ok = |line: &str| cluster.ok("node01", line);
+    let shared = format!("--shared-file-storage-dir={}", crate::backups::SHARED);
+    let cluster =
+        form(cluster, &["--lease=10000", "--vg-name=shm", &shared, "--enabled-disk-templates=plain,file,sharedfile"]);
     // LVM rounds this up to 8 MiB.
-    ok(&format!("{ADD} -s 6m vm2"));
-    ok(&format!("yes mine | head -c 8M >{} && cardume instance deactivate-disks vm2", device(&cluster)));
+    cluster.ok("node01", &format!("{ADD} -s 6m vm2"));
+    assert_copies_have_8_mib(&cluster);
+}
+
+/// Fills the 8 MiB that vm2's guest would see, and copies the disk in each way.
+fn assert_copies_have_8_mib(cluster: &Cluster) {
+    crate::backups::add_target(cluster, &format!("{}/repository", crate::backups::SHARED));
+    let ok = |line: &str| cluster.ok("node01", line);
+    ok(&format!("yes mine | head -c 8M >{} && cardume instance deactivate-disks vm2", device(cluster)));
     ok("cardume instance rename --no-name-check --no-ip-check vm2 vm1");
     for copy in [
         "backup run vm1 && cardume backup restore --as vm2 -t file -n node01 vm1",
@@ -85,10 +100,10 @@ fn every_copy_of_a_plain_disk_has_what_the_guest_wrote_beyond_its_size() {
         "backup export -n node01 vm1 && cardume backup import --src-dir=vm1 -t file -n node01 --no-name-check vm2",
         "backup export --noshutdown -n node01 vm1 && cardume backup import --src-dir=vm1 -t file -n node01 \
          --no-name-check vm2",
-        "instance modify -t file vm1 && cardume instance clone vm1 vm2",
+        "instance modify -t sharedfile vm1 && cardume instance clone vm1 vm2",
     ] {
         ok(&format!("cardume {copy} && cardume instance shutdown vm2"));
-        assert_content(&cluster, 8, 0);
+        assert_content(cluster, 8, 0);
         ok("cardume instance remove -f vm2");
     }
 }

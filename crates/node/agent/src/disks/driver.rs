@@ -33,6 +33,9 @@ pub(super) trait Driver: Send + Sync {
     /// Grows the disk. A running guest is not notified.
     async fn grow(&self, size_mib: u64) -> Result<(), Failure>;
 
+    /// See [`protocol::agent::Call::MeasureDisk`].
+    async fn measure(&self) -> Result<u64, Failure>;
+
     /// Checks that the disk exists, and changes nothing. The error says why its state is unknown.
     async fn check(&self) -> Result<Health, String>;
 

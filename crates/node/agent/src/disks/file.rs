@@ -44,6 +44,11 @@ impl Driver for FileDisk<'_> {
         File.grow(&self.spec, size_mib).await.map_err(to_failure)
     }
 
+    async fn measure(&self) -> Result<u64, Failure> {
+        mounted_pool(self.disk).await?;
+        File.used_mib(&self.spec).await.map_err(to_failure)
+    }
+
     async fn check(&self) -> Result<Health, String> {
         // A disk that is not mounted must not count as lost.
         mounted_pool(self.disk).await.map_err(|failure| failure.text)?;

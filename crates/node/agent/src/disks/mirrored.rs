@@ -98,6 +98,11 @@ impl Driver for MirroredDisk<'_> {
         disks.replica_manager()?.grow(disk.disk.id, size_mib * MIB).await.map_err(to_failure)
     }
 
+    /// A mirror serves no more than its recorded size.
+    async fn measure(&self) -> Result<u64, Failure> {
+        Ok(self.disk.disk.size_mib)
+    }
+
     async fn check(&self) -> Result<Health, String> {
         let mirror = mirror_of(self.disk).map_err(|failure| failure.text)?;
         let (id, replicas) = (self.disk.disk.id, Vec::from_iter(mirror.replicas.keys().copied()));

@@ -45,7 +45,7 @@ impl Disks {
 
     /// See [`protocol::agent::Call::MeasureDisk`].
     pub(crate) async fn measure(&self, disk: &DiskRef) -> Result<u64, Failure> {
-        storage::lvm::usable_mib(&super::spec_of(disk)).await.map_err(to_failure)
+        self.driver(disk)?.measure().await
     }
 
     pub(crate) async fn create(&self, disk: &DiskRef) -> Result<(), Failure> {

@@ -65,6 +65,10 @@ impl Driver for PlainDisk<'_> {
         Lvm.grow(&self.spec, size_mib).await.map_err(to_failure)
     }
 
+    async fn measure(&self) -> Result<u64, Failure> {
+        lvm::usable_mib(&self.spec).await.map_err(to_failure)
+    }
+
     async fn check(&self) -> Result<Health, String> {
         Lvm.check(&self.spec).await.map_err(|error| chain(&error))
     }

@@ -184,8 +184,8 @@ node_rpcs! {
         volumes: String,
         name: String,
     },
-    /// Returns the size that a guest may have used of a `plain` disk.
-    ["measure_disk", ReadOnly -> Mib(u64), since: WHOLE_VOLUMES]
+    /// Returns the size that a guest may have used of a disk, which can exceed the recorded one.
+    ["measure_disk", ReadOnly -> Mib(u64), since: WHOLE_DISKS]
     MeasureDisk(DiskRef),
     /// Grows a disk, or this node's replica of a mirrored disk.
     ["grow_disk", Mutating -> Done]

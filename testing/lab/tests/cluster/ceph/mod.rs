@@ -172,6 +172,17 @@ fn a_guest_on_ceph_is_backed_up_migrated_taken_over_rolled_back_and_restored() {
 }
 
 #[test]
+fn an_image_that_has_outgrown_its_recorded_size_is_not_backed_up_in_part() {
+    let cluster = CephCluster::new(1, 1);
+    add_target(&cluster, &format!("{SHARED}/repository"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t rbd -s 8m --no-start -n node01 vm1"));
+    cluster.ceph.run(&format!("rbd resize --no-progress --size 12M {}", cluster.image("vm1", 0))).unwrap();
+    let cure = "cardume instance grow-disk --absolute vm1 0 12m";
+    cluster.fails("cardume backup run vm1", &[cure]);
+    cluster.ok("node01", &format!("{cure} && cardume backup run vm1"));
+}
+
+#[test]
 fn a_pool_is_refused_if_its_guests_could_fence_or_its_key_is_too_new() {
     let cluster = formed_beside_ceph(1, 1);
     let (key, guest_key) = (Ceph::KEY_FILE, Ceph::GUEST_KEY_FILE);

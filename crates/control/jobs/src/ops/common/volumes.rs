@@ -37,12 +37,11 @@ pub fn of_new(state: &State, instance: &Instance) -> Vec<StoredDisk> {
     disks
 }
 
-/// Returns an instance with the sizes that a copy of its disks needs. Its guest sees all of a `plain` volume, which LVM
-/// rounds up to whole extents, and which a failed growth may have extended.
+/// Returns an instance with the sizes that a copy of its disks needs. Its guest sees all of a file, image or volume.
+/// LVM rounds that up to whole extents, and a failed growth or an administrator may have extended it.
 pub async fn measured(ctx: &Context, instance: &Instance) -> Result<Instance, Halt> {
     let (state, mut measured) = (ctx.state(), instance.clone());
-    let template = instance.disk_template;
-    if !template.is_stored_in(StorageKind::Volumes) || template.is_mirrored() || state.level < Level::WHOLE_VOLUMES {
+    if instance.disk_template.is_mirrored() || state.level < Level::WHOLE_DISKS {
         return Ok(measured);
     }
     for (disk, stored) in measured.disks.iter_mut().zip(spec::disks(&state, instance)) {

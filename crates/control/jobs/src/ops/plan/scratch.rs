@@ -164,6 +164,7 @@ impl World for Scratch {
                 let fsid = if connection.fsid.is_empty() { UNKNOWN_TO_PLAN.into() } else { connection.fsid };
                 Ok(Reply::Ceph(CephCheck { fsid, addresses: [].into() }))
             }
+            Call::MeasureDisk(stored) => Ok(Reply::Mib(stored.disk.size_mib)),
             Call::CheckNetwork { .. } => Ok(Reply::Mtu(MTU)),
             Call::ProbeAddresses { .. } => Ok(Reply::Holders(BTreeMap::new())),
             _ => pending().await,
