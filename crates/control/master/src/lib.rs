@@ -24,7 +24,6 @@ mod grants;
 pub mod health;
 pub mod leases;
 mod live;
-mod lookup;
 mod names;
 mod preview;
 mod projects;
@@ -41,10 +40,12 @@ mod users;
 use protocol::chain;
 
 pub use self::control::ControlPlane;
-pub use self::lookup::{ADDRESS_PROBE_TIMEOUT, resolve};
 pub use self::requests::{
     as_master, confirmed_state, has_master, is_master, job_wait_timeout, no_candidate, wait_timed_out,
 };
 pub use self::secrets::KEYS_PATH;
 pub use self::term::{MasterTerm, uplinks, watch_leadership};
 pub use self::users::credential;
+
+/// Timeout for probing an address on the local network. An unused address stays silent for longer.
+pub const ADDRESS_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(300);

@@ -16,6 +16,11 @@ use crate::{Error, Netlink, link};
 /// The label by which a new daemon recognises [`Floating`] addresses.
 const FLOATING_LABEL: &str = "cardume";
 
+/// Returns whether other machines could reach a node or the master IP at this address.
+pub fn is_usable(address: Ipv4Addr) -> bool {
+    !(address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast())
+}
+
 /// The address of a private network's gateway or of a service, which moves between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Floating {

@@ -55,7 +55,7 @@ pub use self::config::{Config, OS_SEARCH_PATH, QEMU_USER, lease_duration, master
 pub use self::guests::{kill_protected, without_daemon};
 pub use self::host::fencing::run as run_fence_agent;
 pub use self::host::programs::check_program;
-pub use self::inspector::equipment;
+pub use self::inspector::{equipment, host_names};
 pub use self::machines::firewall::Firewall;
 pub use self::member::{AGENT_PATH, Member, greeting, is_destroyed, names, now, report, to_fault};
 pub use self::secrets::{CaSigner, KeySet, Readers};

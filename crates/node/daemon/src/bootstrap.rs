@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use agent::host_names::resolve;
 use agent::{Config, KeySet, now, to_failure};
-use master::{ADDRESS_PROBE_TIMEOUT, resolve};
+use master::ADDRESS_PROBE_TIMEOUT;
 use model::capabilities::{HypervisorKind, StorageKind};
 use model::policy::{OwnPolicy, Policy};
 use model::{Cluster, Command, DiskTemplate, NewNode, Params, Proposal, Timestamp, Uuid, params};
@@ -30,11 +31,6 @@ pub struct Bootstrap {
     pub keys: (KeySet, model::Keys),
 }
 
-/// Returns whether other machines could reach a node or the master IP at this address.
-pub fn is_usable_address(address: Ipv4Addr) -> bool {
-    !(address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast())
-}
-
 /// Validates the request and prepares the new cluster, without changing anything.
 pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure> {
     let refused = |text: String| Failure::refused(ErrorCode::WrongInput, text);
@@ -51,7 +47,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
             "This host's name ('{host}') resolves to the loopback address {own}; give it its real address in /etc/hosts"
         )));
     }
-    if !is_usable_address(address) {
+    if !network::address::is_usable(address) {
         let text = format!("The cluster name '{name}' resolves to {address}, which can't be used as the master IP");
         return Err(environment(text));
     }

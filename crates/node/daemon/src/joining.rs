@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
+use agent::host_names::resolve;
 use agent::{Config, Member, hosts, to_failure};
 use axum::body::Body;
 use axum::extract::{Request, State as Shared};
@@ -13,7 +14,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Extension, Json, Router};
-use master::{ControlPlane, resolve};
+use master::ControlPlane;
 use model::limits::{Exceeded, JOIN_REQUEST_SIZE};
 use model::{Applied, Command, Level, NewNode, NodeId, State, Uuid};
 use protocol::wire::{API_PORT, Join, METRICS_PATH};

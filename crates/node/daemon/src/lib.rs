@@ -30,7 +30,7 @@ mod transport;
 
 use protocol::chain;
 
-pub use self::bootstrap::{is_taken, is_usable_address};
+pub use self::bootstrap::is_taken;
 pub use self::daemon::{Daemon, StartError, start};
 
 /// Threads for work that grows with the replicated state: applying log entries, snapshots, and the tasks that scan all instances.

@@ -58,6 +58,18 @@ const PATH_VARIABLES: &str =
     "FILES=/srv/ganeti/file-storage HOOKS=/run/hooks/cluster-verify-post.d SHARED=/srv/ganeti/shared-file-storage";
 
 #[test]
+fn verify_and_status_know_what_doctor_finds_about_the_host_name() {
+    let cluster = formed(2, false);
+    // The mount is only in that node's namespace.
+    cluster.ok("node02", "echo 127.0.1.1 node02 >/run/hosts && mount --bind /run/hosts /etc/hosts");
+    for (node, command) in [("node02", "doctor"), ("node01", "cluster verify"), ("node01", "status --json")] {
+        eventually(&format!("'{command}' says so"), || {
+            cluster.run(node, &format!("cardume {command}")).stdout.contains("node02 resolves to the loopback address")
+        });
+    }
+}
+
+#[test]
 fn each_fault_has_its_code() {
     let cluster = formed_with_shared_storage(2, true);
     let variables = format!("{PATH_VARIABLES} SYSTEMS={}", lab::Guests::find().unwrap().daemon_options()[1]);

@@ -122,7 +122,7 @@ impl World for MasterTerm {
     }
 
     async fn resolve(&self, name: &str) -> Result<Ipv4Addr, String> {
-        crate::lookup::resolve(name).await
+        agent::host_names::resolve(name).await
     }
 
     fn applied_index(&self) -> u64 {
@@ -245,7 +245,7 @@ impl World for MasterTerm {
 
     async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
         let connect = tokio::net::TcpStream::connect((address, port));
-        matches!(tokio::time::timeout(crate::lookup::ADDRESS_PROBE_TIMEOUT, connect).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(crate::ADDRESS_PROBE_TIMEOUT, connect).await, Ok(Ok(_)))
     }
 
     async fn is_at(&self, node: NodeId, address: Ipv4Addr) -> bool {

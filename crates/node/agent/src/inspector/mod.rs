@@ -3,6 +3,7 @@
 //! It only reads the other parts, and owns nothing but a cache of slow queries.
 
 pub mod equipment;
+pub mod host_names;
 mod resources;
 mod verify;
 

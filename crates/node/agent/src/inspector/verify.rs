@@ -1,6 +1,7 @@
 //! This node's part of `cardume cluster verify`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use drbd::ModuleError;
 use hypervisor::VmId;
@@ -12,12 +13,22 @@ use protocol::agent::{Defect, DiskRef, Problem, VerifyRequest};
 use protocol::health::{FileSystemType, MountContent};
 
 use super::Inspector;
-use super::equipment::{Equipment, Finding, Status};
+use super::equipment::{Equipment, Finding, Outcome, Status};
+use super::host_names::Name;
 use crate::disks::spec_of;
 use crate::host::programs;
 use crate::{SharedProbes, mounts};
 
+/// A name server that is down must not make the whole inspection time out.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
 impl Inspector {
+    async fn judge_host_name(&self) -> Outcome {
+        let name = &self.config.host_name;
+        let unanswered = |_| Name { name: name.clone(), address: Err("no answer".into()), is_local: false };
+        tokio::time::timeout(LOOKUP_TIMEOUT, Name::resolve(name)).await.unwrap_or_else(unanswered).judge_as_host_name()
+    }
+
     /// Returns the reports of Raft log entries that this node once had and the cluster lacks (protocol, section 11).
     fn diverged_reports(&self) -> Vec<std::path::PathBuf> {
         let entries = std::fs::read_dir(&self.config.state_dir).into_iter().flatten().flatten();
@@ -39,7 +50,8 @@ impl Inspector {
         // A request without peers or hypervisors asks only about disks.
         let runs_guests = !request.hypervisors.is_empty();
         if level >= Level::INSPECTIONS && (runs_guests || !request.peers.is_empty()) {
-            let findings = crate::blocking(move || Equipment::examine(runs_guests).judge()).await;
+            let mut findings = crate::blocking(move || Equipment::examine(runs_guests).judge()).await;
+            findings.push(Finding::new("host", self.judge_host_name().await));
             for Finding { check, message, remedy, .. } in findings.into_iter().filter(|it| it.status != Status::Ok) {
                 node(Problem::HOST_CODE, format!("{check}: {message}. {}", remedy.unwrap_or_default()), true);
             }

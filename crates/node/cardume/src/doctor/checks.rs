@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use agent::equipment::{Finding, Outcome, error, ok, warning};
+use agent::host_names::Name;
 use ha_rules::Times;
 use hypervisor::{Accelerator, AcceleratorKind, SessionSupport};
 
-use super::facts::{Bridge, Facts, Name};
+use super::facts::{Bridge, Facts};
 
 /// The round trip assumed between nodes on a LAN.
 const ROUND_TRIP_DURATION: Duration = Duration::from_millis(1);
@@ -17,7 +18,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     all.extend(facts.accelerator.as_ref().map(|found| ("kvm", kvm(found))));
     all.extend(facts.fault_tolerance.as_ref().map(|support| ("ft", fault_tolerance(support))));
     all.extend(facts.bridge.as_ref().map(|(name, found)| ("bridge", bridge(facts, name, found))));
-    all.push(("host", host(facts)));
+    all.push(("host", facts.host.judge_as_host_name()));
     all.extend(facts.names.iter().map(|name| ("name", other_name(facts, name))));
     all.extend([("ports", ports(facts)), ("fsync", fsync(facts))]);
     all.into_iter().map(|(check, outcome)| Finding::new(check, outcome)).chain(facts.equipment.judge()).collect()
@@ -64,7 +65,7 @@ fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> 
             format!("{name} runs STP: a guest has no network for {} s after a start or a takeover", delay.as_secs()),
             "If the bridge has a single uplink, set 'bridge_stp off' in /etc/network/interfaces.",
         ),
-        (None, Ok(own)) if facts.has_host_address && !own.is_loopback() && !found.addresses.contains(own) => warning(
+        (None, Ok(own)) if facts.host.is_local && !own.is_loopback() && !found.addresses.contains(own) => warning(
             format!("this host's address {own} is not on {name}"),
             "Move it to the bridge, or give its interface to 'cardume cluster init' as --master-netdev.",
         ),
@@ -72,28 +73,13 @@ fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> 
     }
 }
 
-fn host(facts: &Facts) -> Outcome {
-    let name = &facts.host.name;
-    let remedy = format!("In /etc/hosts, give {name} this machine's network address, and remove it from other lines.");
-    match &facts.host.address {
-        Err(why) => error(format!("the host name {name} does not resolve: {why}"), remedy),
-        Ok(own) if own.is_loopback() => {
-            error(format!("the host name {name} resolves to the loopback address {own}"), remedy)
-        }
-        Ok(own) if !daemon::is_usable_address(*own) || !facts.has_host_address => {
-            error(format!("the host name {name} resolves to {own}, which is not an address of this machine"), remedy)
-        }
-        Ok(own) => ok(format!("{name} is {own}")),
-    }
-}
-
-fn other_name(facts: &Facts, Name { name, address }: &Name) -> Outcome {
+fn other_name(facts: &Facts, Name { name, address, .. }: &Name) -> Outcome {
     let remedy = format!("Give {name} an IPv4 address of its own in DNS, or in /etc/hosts on every node.");
     // A short name and its fully qualified form may share an address.
     let conflicts = |other: &&Name| other.address == *address && other.name.split('.').next() != name.split('.').next();
     match (address, std::iter::once(&facts.host).chain(&facts.names).find(conflicts)) {
         (Err(why), _) => error(format!("{name} does not resolve: {why}"), remedy),
-        (Ok(ip), _) if !daemon::is_usable_address(*ip) => {
+        (Ok(ip), _) if !network::address::is_usable(*ip) => {
             error(format!("{name} resolves to {ip}, which other machines can't reach"), remedy)
         }
         (Ok(ip), Some(other)) => error(format!("{name} and {} both resolve to {ip}", other.name), remedy),
@@ -140,7 +126,7 @@ mod tests {
     use super::*;
 
     fn name(name: &str, address: &str) -> Name {
-        Name { name: name.into(), address: address.parse().map_err(|_| "unknown".to_owned()) }
+        Name { name: name.into(), address: address.parse().map_err(|_| "unknown".to_owned()), is_local: true }
     }
 
     fn healthy() -> Facts {
@@ -163,7 +149,6 @@ mod tests {
             },
             bridge: Some(("br0".into(), Ok(Some(br0)))),
             host: name("node01", "10.0.0.5"),
-            has_host_address: true,
             names: vec![name("node02", "10.0.0.6")],
             unavailable_ports: Some(Vec::new()),
             fsync: Ok(Duration::from_millis(80)),
@@ -207,7 +192,7 @@ mod tests {
             (|it| br0(it).addresses.clear(), "warning bridge", "--master-netdev"),
             (|it| it.host = name("node01", "127.0.1.1"), "error host", "loopback address 127.0.1.1"),
             (|it| it.host = name("node01", ""), "error host", "does not resolve"),
-            (|it| it.has_host_address = false, "error host", "not an address of this machine"),
+            (|it| it.host.is_local = false, "error host", "not an address of this machine"),
             (|it| it.names.push(name("node01.example.com", "10.0.0.5")), "", ""),
             (|it| it.names.push(name("cluster01", "10.0.0.5")), "error name", "cluster01 and node01"),
             (|it| it.names.push(name("cluster01", "127.0.0.1")), "error name", "can't reach"),

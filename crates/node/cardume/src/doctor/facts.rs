@@ -1,12 +1,13 @@
 //! Inspects this machine. Nothing is changed, and no other host is contacted except by the system's resolver.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
 use agent::equipment::{Equipment, QEMU};
+use agent::host_names::Name;
 use anyhow::Context as _;
 use hypervisor::{Accelerator, AcceleratorKind, SessionSupport, Xen};
 use network::{Netlink, address, bridge, link};
@@ -24,20 +25,12 @@ pub struct Facts {
     /// The bridge's name and state, which is `Ok(None)` if it does not exist. `None` on a witness.
     pub bridge: Option<(String, Result<Option<Bridge>, String>)>,
     pub host: Name,
-    /// Whether an interface of this machine has the address of `host`.
-    pub has_host_address: bool,
     pub names: Vec<Name>,
     /// The daemon's ports that can't be bound, with the reason. `None` if this node's own daemon is serving them.
     pub unavailable_ports: Option<Vec<(u16, String)>>,
     pub fsync: Result<Duration, String>,
     /// The cluster's lease on a member, otherwise the default.
     pub lease_ms: u32,
-}
-
-/// A name and what it resolves to.
-pub struct Name {
-    pub name: String,
-    pub address: Result<Ipv4Addr, String>,
 }
 
 /// The state of an existing bridge.
@@ -52,10 +45,10 @@ pub struct Bridge {
 /// Inspects the machine. It blocks its thread for up to a few seconds.
 pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
     let host_name = nix::unistd::gethostname().context("can't determine this machine's host name")?;
-    let host = resolve(&host_name.to_string_lossy()).await;
+    let host = Name::resolve(&host_name.to_string_lossy()).await;
     let mut names = Vec::new();
     for name in &args.names {
-        names.push(resolve(name).await);
+        names.push(Name::resolve(name).await);
     }
     let bridge = match args.witness {
         true => None,
@@ -74,17 +67,12 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
         accelerator,
         equipment: Equipment::examine(!args.witness),
         bridge: bridge.map(|found| (args.bridge.clone(), found)),
-        has_host_address: host.address.as_ref().is_ok_and(|own| UdpSocket::bind((*own, 0)).is_ok()),
         host,
         names,
         unavailable_ports: (!is_serving).then(|| ports.into_iter().filter_map(bind_error).collect()),
         fsync: measure_fsync(dir).map_err(|error| format!("can't write in {}: {error}", dir.display())),
         lease_ms: args.lease_ms.unwrap_or_else(|| guard::files::saved_lease_ms(&args.daemon.state_dir)),
     })
-}
-
-async fn resolve(name: &str) -> Name {
-    Name { name: name.to_owned(), address: master::resolve(name).await }
 }
 
 fn accelerator() -> Accelerator {

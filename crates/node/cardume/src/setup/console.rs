@@ -51,6 +51,6 @@ impl Environment for Console<'_> {
     }
 
     fn resolve(&self, name: &str) -> Option<Ipv4Addr> {
-        self.api.wait(master::resolve(name)).ok()
+        self.api.wait(agent::host_names::resolve(name)).ok()
     }
 }

@@ -184,7 +184,7 @@ fn check_answers(answers: &Answers, api: &Api) -> anyhow::Result<()> {
 }
 
 fn check_confirmer(other: SocketAddrV4, machine: &Machine) -> anyhow::Result<()> {
-    let is_remote = daemon::is_usable_address(*other.ip()) && !machine.has_address(*other.ip());
+    let is_remote = ::network::address::is_usable(*other.ip()) && !machine.has_address(*other.ip());
     ensure!(is_remote, "--confirm-by must name another machine");
     connect(other).with_context(|| format!("--confirm-by: can't reach {other} even before the change"))
 }
