@@ -57,12 +57,6 @@ impl File {
         blocking(move || work::check(&owned)).await
     }
 
-    /// Returns the size of the file if it has data beyond the disk's recorded size, and otherwise that size.
-    pub async fn used_mib(&self, disk: &DiskSpec) -> Result<u64> {
-        let owned = disk.clone();
-        blocking(move || work::used_mib(&owned)).await
-    }
-
     /// Returns the bytes that the disk takes in its file system. Blocks, but reads no map of the file.
     pub fn allocated(&self, disk: &DiskSpec) -> Result<u64> {
         work::allocated(disk)

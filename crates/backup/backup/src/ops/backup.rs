@@ -58,8 +58,10 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
         }
         stored = pass(&mut plans)?;
     }
-    for plan in &plans {
-        doubts.extend(plan.backups_that_differ(repository, &earlier)?.into_iter().map(|id| (id, Doubt::Differed)));
+    for plan in plans.iter().filter(|plan| !plan.differing.is_empty()) {
+        let Some((parent, disk)) = plan.parent else { continue };
+        let marked = doubts::with_differing_chunks(repository, &earlier, (parent, disk), plan.differing.clone())?;
+        doubts.extend(marked.into_iter().map(|id| (id, Doubt::Differed)));
     }
     // The check notes each bad pack, so the next pass no longer knows its chunks.
     if request.read_back && !is_readable(repository, &stored, &plans)? {
@@ -192,7 +194,7 @@ struct Parents<'a> {
 
 /// A disk as it was when its dirty bitmap was empty.
 struct Baseline<'a> {
-    parent: &'a Snapshot,
+    parent: (&'a Snapshot, &'a StoredDisk),
     chunks: Vec<Id>,
     cursor: usize,
 }
@@ -222,7 +224,9 @@ impl<'a> Parents<'a> {
         }
         let chunks = self.take(parent, disk)?;
         let cursor = lineage.cursors.get(&disk.name).copied().unwrap_or(0);
-        Ok(chunks.map(|chunks| Baseline { parent, chunks, cursor }).ok_or("the previous backup is damaged"))
+        Ok(chunks
+            .map(|chunks| Baseline { parent: (parent, disk), chunks, cursor })
+            .ok_or("the previous backup is damaged"))
     }
 
     /// Returns the stored disk that most likely has the same data: the last one with its identity, or else with its name,
@@ -256,7 +260,7 @@ struct Plan<'a> {
     to_read: Vec<usize>,
     /// Without a parent: the chunks of its predecessor, which may be more than [`MAX_KNOWN`].
     likely: Vec<Id>,
-    parent: Option<&'a Snapshot>,
+    parent: Option<(&'a Snapshot, &'a StoredDisk)>,
     /// The chunks that are being compared, with the IDs that they should have.
     expected: Vec<(usize, Id)>,
     /// The chunk at which the next comparison begins.
@@ -308,7 +312,7 @@ impl<'a> Plan<'a> {
 
     /// Compares the chunks after those that the parent has compared. A wrong clock can only make the part larger.
     fn compare_next_part(&mut self, rotation: Rotation, time: Timestamp) {
-        let Some(parent) = self.parent else { return };
+        let Some((parent, _)) = self.parent else { return };
         let elapsed_s = u64::try_from(time.as_second() - parent.time.as_second()).unwrap_or(0);
         let parts = (rotation.period_s / rotation.interval_s.max(elapsed_s).max(1)).max(1);
         let all = self.chunks.len();
@@ -394,27 +398,6 @@ impl<'a> Plan<'a> {
         self.to_read.clear();
         self.differing.extend(self.expected.drain(..).filter(|(chunk, id)| self.chunks[*chunk] != *id));
         Ok(())
-    }
-
-    /// Returns the parent if it differs from the disk, and the backups from which it has inherited such a chunk.
-    fn backups_that_differ(&self, repository: &Repository, earlier: &[Snapshot]) -> Result<Vec<Id>> {
-        let Some(parent) = self.parent.filter(|_| !self.differing.is_empty()) else { return Ok(Vec::new()) };
-        let since = self.source.changes.as_ref().map(|changes| &changes.since);
-        let identity =
-            parent.disks.iter().find(|disk| disk.checkpoint.as_ref() == since).and_then(StoredDisk::identity);
-        let mut found = vec![parent.id];
-        for older in earlier.iter().rev().skip_while(|snapshot| snapshot.id != parent.id).skip(1) {
-            let is_same = |disk: &&StoredDisk| disk.identity() == identity && disk.layout == self.layout;
-            let Some(disk) = older.disks.iter().find(is_same) else { break };
-            let chunks = Tree::load(&repository.files, older.tree).and_then(|mut tree| tree.take_disk(disk));
-            repository.meter.tick();
-            match unless_damaged(chunks)? {
-                Some(chunks) if self.differing.iter().any(|(chunk, id)| chunks[*chunk] == *id) => found.push(older.id),
-                Some(_) => break,
-                None => {}
-            }
-        }
-        Ok(found)
     }
 
     fn finish(self) -> (StoredDisk, DiskReport) {

@@ -14,10 +14,10 @@ use rustic_core::repofile::BlobType;
 
 use crate::error::{Result, unless_damaged};
 use crate::manifest::Storage;
-use crate::repository::Files;
 use crate::repository::blobs::BlobReader;
-use crate::repository::snapshot::Snapshot;
+use crate::repository::snapshot::{Snapshot, StoredDisk};
 use crate::repository::tree::{CONFIG_FILE, Tree};
+use crate::repository::{Files, Repository};
 
 /// By the ID of the backup.
 pub(super) type Doubts = HashMap<Id, Doubt>;
@@ -53,6 +53,40 @@ pub(super) fn find(files: &Files, snapshots: &[Snapshot]) -> Result<(Doubts, usi
 pub(super) fn ranges(chain: &[Snapshot], doubts: &Doubts) -> Vec<(Doubt, RangeInclusive<Timestamp>)> {
     let runs = chain.chunk_by(|one, next| doubts.get(&one.id) == doubts.get(&next.id));
     runs.filter_map(|run| Some((*doubts.get(&run.first()?.id)?, run.first()?.order()..=run.last()?.order()))).collect()
+}
+
+/// Returns `parent`, and the backups of its `chain` from which it has inherited one of the chunks that differ from the
+/// disk. These are given with their IDs in `parent`. The search for a chunk ends where a comparison has confirmed it.
+pub(super) fn with_differing_chunks(
+    repository: &Repository,
+    chain: &[Snapshot],
+    (parent, disk): (&Snapshot, &StoredDisk),
+    mut differing: Vec<(usize, Id)>,
+) -> Result<Vec<Id>> {
+    let before = Vec::from_iter(chain.iter().take_while(|snapshot| snapshot.id != parent.id));
+    let trees = BlobReader::new(&repository.files, BlobType::Tree, before.iter().map(|older| older.tree).collect())?;
+    let cursor_of =
+        |snapshot: &Snapshot, disk: &StoredDisk| snapshot.lineage.as_ref()?.cursors.get(&disk.name).copied();
+    let (mut found, mut cursor, all) = (vec![parent.id], cursor_of(parent, disk), disk.layout.chunks());
+    for older in before.into_iter().rev() {
+        let is_same = |stored: &&StoredDisk| stored.identity() == disk.identity() && stored.layout == disk.layout;
+        let Some(stored) = older.disks.iter().find(is_same) else { break };
+        // The backups since `older` have compared the chunks from its cursor on, and have wrapped around at the end.
+        if let (Some(first), Some(end)) = (cursor_of(older, stored), cursor) {
+            let distance = |chunk: usize| (chunk + all - first % all) % all;
+            differing.retain(|(chunk, _)| distance(*chunk) >= distance(end));
+        }
+        cursor = cursor_of(older, stored);
+        repository.meter.tick();
+        let chunks = trees.read(older.tree).and_then(|json| Tree::parse(&json)?.take_disk(stored));
+        let Some(chunks) = unless_damaged(chunks)? else { continue };
+        differing.retain(|(chunk, id)| chunks[*chunk] == *id);
+        if differing.is_empty() {
+            break;
+        }
+        found.push(older.id);
+    }
+    Ok(found)
 }
 
 fn needs_manifests(chain: &[&Snapshot]) -> bool {

@@ -135,6 +135,24 @@ async fn a_difference_in_unchanged_data_is_found_within_the_period_even_if_the_c
 }
 
 #[tokio::test]
+async fn a_difference_casts_no_doubt_on_the_backups_before_the_last_comparison_of_its_chunk() {
+    let (fixture, mut content) = (Fixture::new().await, random(1, 2 * MIB));
+    let mut last = fixture.run(after(None, fixture.image("source", &content))).await;
+    let compare = Some(Rotation { interval_s: 100, period_s: 200 });
+    // In each round, one backup compares the first chunk, and the next one the second.
+    for flipped_bit in [0, 1] {
+        content[MIB] ^= flipped_bit;
+        let (_server, disk) = unchanged(&fixture, &content).await;
+        for _ in 0..2 {
+            let time = last.backup.time;
+            last = fixture.run(Backup { compare, time, ..after(Some(&last.backup.id), disk.clone()) }).await;
+        }
+    }
+    let differed = Some(Doubt::Differed);
+    assert_eq!(doubts(&fixture).await, [None, None, differed, differed, None]);
+}
+
+#[tokio::test]
 async fn a_backup_that_reads_back_reuses_nothing_unreadable() {
     let (fixture, content) = (Fixture::new().await, random(1, 2 * MIB));
     fixture.back_up(&content).await;

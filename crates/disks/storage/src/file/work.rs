@@ -6,9 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use base::Uuid;
-use nix::errno::Errno;
 use nix::libc::{O_DIRECT, O_NOFOLLOW};
-use nix::unistd::{Whence, lseek};
 
 use crate::error::{Error, Result, io};
 use crate::{Attachment, DiskSpec, Health, MIB, space};
@@ -144,22 +142,6 @@ pub(super) fn check(disk: &DiskSpec) -> Result<Health> {
         Err(Error::NotADisk { path }) => Health::NotADisk { path },
         Err(error) => return Err(error),
     })
-}
-
-pub(super) fn used_mib(disk: &DiskSpec) -> Result<u64> {
-    let path = locate(disk)?;
-    let bytes = length(&path)?.ok_or_else(|| Error::Missing { path: path.clone() })?;
-    let recorded = disk.size_mib.saturating_mul(MIB);
-    if bytes <= recorded {
-        return Ok(disk.size_mib);
-    }
-    let file = OpenOptions::new().read(true).custom_flags(O_NOFOLLOW).open(&path).map_err(io("open", &path))?;
-    match lseek(&file, recorded as i64, Whence::SeekData) {
-        Ok(_) => Ok(bytes.div_ceil(MIB)),
-        // A guest that has run since before the file grew still has the recorded size, and so has a capture of it.
-        Err(Errno::ENXIO) => Ok(disk.size_mib),
-        Err(errno) => Err(io("find the data of", &path)(errno)),
-    }
 }
 
 pub(super) fn allocated(disk: &DiskSpec) -> Result<u64> {
