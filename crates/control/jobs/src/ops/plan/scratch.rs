@@ -97,7 +97,7 @@ impl Scratch {
     /// Returns the report of a server that meets every need, and runs the guests that it should.
     fn ample_facts(&self, node: NodeId) -> Facts {
         let (state, space) = (self.state(), PoolSpace { total_mib: AMPLE_MIB, free_mib: AMPLE_MIB });
-        let pools = state.pools.values().map(|pool| {
+        let pools = state.all_pools().into_iter().map(|pool| {
             (
                 pool.id,
                 if pool.excluded.contains(&node) { Err("it is excluded from the pool".into()) } else { Ok(space) },
