@@ -69,10 +69,15 @@ fn a_plain_disk_never_shows_old_data() {
 }
 
 #[test]
-fn every_copy_of_a_file_that_has_outgrown_its_recorded_size_is_whole() {
+fn a_file_that_has_outgrown_its_recorded_size_is_not_copied_in_part() {
     let cluster = formed_with_shared_storage(1, false);
     cluster.ok("node01", &format!("{} -s 6m vm2", ADD.replace("plain", "file")));
-    cluster.ok("node01", "truncate -s 8M /srv/ganeti/file-storage/vm2/*");
+    cluster.ok("node01", "truncate -s 8000000 /srv/ganeti/file-storage/vm2/*");
+    let cure = "cardume instance grow-disk --absolute vm2 0 8m";
+    for copy in ["instance clone vm2 vm3", "backup export -n node01 vm2", "instance modify -t sharedfile vm2"] {
+        cluster.fails(&format!("cardume {copy}"), &[cure]);
+    }
+    cluster.ok("node01", cure);
     assert_copies_have_8_mib(&cluster);
 }
 

@@ -9,9 +9,9 @@ use protocol::Failure;
 use protocol::agent::DiskRef;
 use storage::{Attachment, DiskSpec, File, Health};
 
-use super::Exporting;
 use super::driver::Driver;
 use super::pools::mounted_pool;
+use super::{Exporting, MIB};
 use crate::{chain, mounts, to_failure};
 
 pub(super) struct FileDisk<'a> {
@@ -46,7 +46,10 @@ impl Driver for FileDisk<'_> {
 
     async fn measure(&self) -> Result<u64, Failure> {
         mounted_pool(self.disk).await?;
-        File.used_mib(&self.spec).await.map_err(to_failure)
+        Ok(match File.check(&self.spec).await.map_err(to_failure)? {
+            Health::WrongSize { bytes, .. } => bytes.div_ceil(MIB),
+            _ => self.spec.size_mib,
+        })
     }
 
     async fn check(&self) -> Result<Health, String> {

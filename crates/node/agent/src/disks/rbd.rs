@@ -44,17 +44,8 @@ impl Driver for RbdDisk<'_> {
         self.image.grow(size_mib).await
     }
 
-    /// Copies read a snapshot, which has the recorded size. So a larger image can only be refused.
     async fn measure(&self) -> Result<u64, Failure> {
-        let DiskRef { instance, index, disk, .. } = self.disk;
-        let (size_mib, recorded_mib) = (self.image.size().await?.unwrap_or_default().div_ceil(MIB), disk.size_mib);
-        if size_mib <= recorded_mib {
-            return Ok(recorded_mib);
-        }
-        Err(Failure::failed(format!(
-            "The image of disk {index} of '{instance}' has {size_mib} MiB, but a copy would take only the recorded \
-             {recorded_mib} MiB. Run 'cardume instance grow-disk --absolute {instance} {index} {size_mib}m' first"
-        )))
+        Ok(self.image.size().await?.unwrap_or_default().div_ceil(MIB))
     }
 
     async fn check(&self) -> Result<Health, String> {

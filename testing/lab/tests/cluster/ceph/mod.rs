@@ -172,14 +172,26 @@ fn a_guest_on_ceph_is_backed_up_migrated_taken_over_rolled_back_and_restored() {
 }
 
 #[test]
-fn an_image_that_has_outgrown_its_recorded_size_is_not_backed_up_in_part() {
+fn an_image_that_has_outgrown_its_recorded_size_is_not_copied_in_part() {
     let cluster = CephCluster::new(1, 1);
     add_target(&cluster, &format!("{SHARED}/repository"));
     cluster.ok("node01", &format!("{ADD_FAKE} -t rbd -s 8m --no-start -n node01 vm1"));
+    cluster.ok("node01", "cardume snapshot create vm1 before");
     cluster.ceph.run(&format!("rbd resize --no-progress --size 12M {}", cluster.image("vm1", 0))).unwrap();
     let cure = "cardume instance grow-disk --absolute vm1 0 12m";
     cluster.fails("cardume backup run vm1", &[cure]);
+    cluster.fails("cardume snapshot create vm1 after", &[cure]);
+    cluster.ok("node01", "cardume instance clone --snapshot before vm1 vm2");
     cluster.ok("node01", &format!("{cure} && cardume backup run vm1"));
+}
+
+#[test]
+fn a_configuration_file_moves_a_disk_out_of_ceph() {
+    let cluster = CephCluster::new(2, 1);
+    cluster.ok("node01", &format!("{ADD_FAKE} -t rbd -s 8m --no-start -n node01 vm1"));
+    cluster.ok("node01", r#"echo 'instances.vm1.disks = [{pool = "default"}]' >/run/cluster.toml"#);
+    cluster.ok("node01", "cardume config apply -f /run/cluster.toml");
+    assert_eq!(cluster.table("node01", "instance", "disk_template"), [["drbd"]]);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use protocol::agent::{DiskRef, NodeRpc, calls};
 
 use super::{mirrors, spec};
 use crate::context::{Context, Halt};
+use crate::ops::wrong_state;
 
 /// How long a call may take besides its zeroing: LVM waits for its locks and for udev, and the device is synced.
 const LVM_TIMEOUT: Duration = Duration::from_secs(300);
@@ -37,19 +38,30 @@ pub fn of_new(state: &State, instance: &Instance) -> Vec<StoredDisk> {
     disks
 }
 
-/// Returns an instance with the sizes that a copy of its disks needs. Its guest sees all of a file, image or volume.
-/// LVM rounds that up to whole extents, and a failed growth or an administrator may have extended it.
+/// Returns an instance with the sizes that a copy of its disks needs. Its guest sees all of a `plain` volume, which LVM
+/// rounds up to whole extents.
+///
+/// A file or image is larger than recorded only after a failed growth or a change by hand. That is refused, because
+/// it is unknown which of the two sizes a running guest has.
 pub async fn measured(ctx: &Context, instance: &Instance) -> Result<Instance, Halt> {
     let (state, mut measured) = (ctx.state(), instance.clone());
-    if instance.disk_template.is_mirrored() || state.level < Level::WHOLE_DISKS {
+    let (name, template) = (&instance.name, instance.disk_template);
+    if template.is_mirrored() || state.level < Level::WHOLE_DISKS {
         return Ok(measured);
     }
-    for (disk, stored) in measured.disks.iter_mut().zip(spec::disks(&state, instance)) {
-        // The formats of the state disks have a fixed size.
-        if disk.role.is_none() {
-            let usable_mib = ctx.call(instance.primary, calls::MeasureDisk(stored)).timeout(LVM_TIMEOUT).await?;
-            disk.size_mib = disk.size_mib.max(usable_mib);
+    // The formats of the state disks have a fixed size.
+    for stored in spec::disks(&state, instance).into_iter().filter(|stored| stored.disk.role.is_none()) {
+        let (index, recorded_mib) = (stored.index, stored.disk.size_mib);
+        let size_mib = ctx.call(instance.primary, calls::MeasureDisk(stored)).timeout(LVM_TIMEOUT).await?;
+        if size_mib > recorded_mib && !template.is_stored_in(StorageKind::Volumes) {
+            return Err(wrong_state(format!(
+                "Disk {index} of instance '{name}' has {size_mib} MiB, but a copy would take only the recorded \
+                 {recorded_mib} MiB. Nothing was changed; record its size with \
+                 'cardume instance grow-disk --absolute {name} {index} {size_mib}m'"
+            ))
+            .into());
         }
+        measured.disks[index].size_mib = size_mib.max(recorded_mib);
     }
     Ok(measured)
 }

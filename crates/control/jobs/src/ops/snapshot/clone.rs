@@ -136,7 +136,10 @@ async fn run(
 /// Turns the request into that of a creation.
 async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> {
     let state = ctx.state();
-    let original = &volumes::measured(ctx, find(&state, &op.source_name)?).await?;
+    let recorded = find(&state, &op.source_name)?;
+    // A snapshot has its own sizes, and can be read while the primary node is down.
+    let original =
+        &if op.snapshot_name.is_some() { recorded.clone() } else { volumes::measured(ctx, recorded).await? };
     let snapshot = op.snapshot_name.as_deref().map(|name| find_intact(&state, original, name)).transpose()?;
     let snapshot = snapshot.map(|snapshot| Capture::of_snapshot(original, snapshot, None));
     let old = snapshot.as_ref().map_or(original, |snapshot| &snapshot.instance);

@@ -56,6 +56,7 @@ pub async fn create(ctx: &Context, op: SnapshotCreate) -> Result<TakenSnapshot, 
             let state = ctx.state();
             let instance = find(&state, &instance_name)?;
             if take::has_snapshots(instance) {
+                super::common::volumes::measured(ctx, instance).await?;
                 return Ok(instance.id);
             }
             let storage = match instance.disk_template {
