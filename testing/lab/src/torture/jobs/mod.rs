@@ -2,6 +2,7 @@
 //! nothing behind that it does not name, and succeed when it is repeated.
 
 mod backup;
+mod config;
 mod import;
 mod import_host;
 mod start_now;
@@ -25,7 +26,7 @@ pub(super) struct JobFault {
     scenario: fn(&mut Trial<'_, '_>) -> anyhow::Result<()>,
 }
 
-static ALL: [JobFault; 10] = [
+static ALL: [JobFault; 11] = [
     JobFault { name: "power failure during an import", hits_master: false, scenario: import::interrupt_copy },
     JobFault { name: "power failure during a test boot", hits_master: true, scenario: import::interrupt_test_boot },
     JobFault { name: "its update fails", hits_master: false, scenario: update::fail },
@@ -43,6 +44,11 @@ static ALL: [JobFault; 10] = [
         name: "power failure while a guest runs from a hung host",
         hits_master: false,
         scenario: import_host::interrupt,
+    },
+    JobFault {
+        name: "power failure while a configuration file is applied",
+        hits_master: true,
+        scenario: config::interrupt,
     },
 ];
 

@@ -40,7 +40,7 @@ fn each_fault_of_a_standby_site_is_named_and_heals_as_advised() {
 
 #[test]
 fn imports_test_boots_and_updates_end_cleanly_after_each_fault() {
-    survive(10, |torture| torture.jobs = true);
+    survive(11, |torture| torture.jobs = true);
 }
 
 #[test]
