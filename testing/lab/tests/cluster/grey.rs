@@ -233,7 +233,7 @@ mod long {
                 let dead = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
                 cluster.set_disk("node01", dead).unwrap();
             } else {
-                cluster.ok("node01", "for meta in /var/lib/cardume/disks/*.meta; do mv $meta $meta.away; done");
+                cluster.ok("node01", "for meta in /var/lib/cardume/disks/*/*.meta; do mv $meta $meta.away; done");
                 cluster.at("node01").kill_disks().unwrap();
             }
             wait_for_words(&cluster, &["its replica on node01 has failed"]);
