@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::error::Error as StdError;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,6 +59,13 @@ pub enum Lane {
     Bulk,
 }
 
+impl Lane {
+    /// Whether its requests may safely arrive twice.
+    pub(crate) fn is_repeatable(self) -> bool {
+        matches!(self, Self::Raft | Self::Lease)
+    }
+}
+
 /// Calls other nodes. Cloning gives another handle on the same connections.
 #[derive(Clone)]
 pub struct Client(Arc<Inner>);
@@ -85,6 +92,15 @@ struct Target {
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     driver: AbortHandle,
+    source: IpAddr,
+}
+
+impl Connection {
+    /// Whether this machine has given up the connection's source address. The kernel keeps such a connection open, but
+    /// sends nothing on it.
+    fn has_lost_its_source(&self) -> bool {
+        UdpSocket::bind((self.source, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+    }
 }
 
 impl Drop for Connection {
@@ -198,7 +214,9 @@ impl Client {
     }
 
     fn take_idle(&self, target: Target) -> Option<Connection> {
-        self.0.idle.lock().get_mut(&target)?.pop()
+        let mut idle = std::iter::from_fn(|| self.0.idle.lock().get_mut(&target)?.pop());
+        // Heartbeats and renewals are too frequent for the check, and a lost one is simply sent again.
+        idle.find(|connection| target.lane.is_repeatable() || !connection.has_lost_its_source())
     }
 
     fn return_to_pool(&self, target: Target, connection: Connection) {
@@ -233,6 +251,7 @@ impl Client {
         let config = self.config(target.node)?;
         let stream = TcpStream::connect(target.addr).await.map_err(ConnectError::Network)?;
         tune(&stream).map_err(ConnectError::Network)?;
+        let source = stream.local_addr().map_err(ConnectError::Network)?.ip();
         // The name is unused: the verifier checks the node id, not the address.
         let name = ServerName::IpAddress(target.addr.ip().into());
         let stream = TlsConnector::from(config).connect(name, stream).await.map_err(identity_or_network)?;
@@ -244,7 +263,7 @@ impl Client {
             // Errors surface in the call in progress; an idle connection has no caller to report to.
             let _ = driver.with_upgrades().await;
         });
-        Ok(Connection { sender, driver: driver.abort_handle() })
+        Ok(Connection { sender, driver: driver.abort_handle(), source })
     }
 }
 

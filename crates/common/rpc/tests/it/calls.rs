@@ -1,5 +1,7 @@
 //! Calls, and the errors of calls that get no response.
 
+use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -118,6 +120,23 @@ async fn an_idle_connection_that_was_closed_is_replaced_unnoticed() {
     relay.cut().await;
     call(&client, relay.addr, "/echo").await.unwrap();
     assert_eq!((relay.accepted(), probe.calls()), (2, 2));
+}
+
+#[tokio::test]
+async fn an_idle_connection_from_an_address_that_is_gone_is_replaced_unnoticed() {
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+    let ip = |line: &str| assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "ip {line}");
+    ip("link set lo up");
+    ip("address add 192.0.2.1/32 dev lo");
+    ip("route add local 127.0.0.2 dev lo src 192.0.2.1 table local");
+    let cluster = Cluster::new();
+    let probe = Arc::new(Probe::default());
+    let server = serve_with(&cluster.node(1), probe.clone(), ([127, 0, 0, 2], 0).into()).await;
+    let client = cluster.client(2);
+    call(&client, server.local_addr(), "/echo").await.unwrap();
+    ip("address del 192.0.2.1/32 dev lo");
+    call(&client, server.local_addr(), "/echo").await.unwrap();
+    assert_eq!(probe.calls(), 2);
 }
 
 #[tokio::test]
