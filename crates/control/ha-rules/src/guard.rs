@@ -58,6 +58,9 @@ pub enum Event {
     DaemonLoading,
     /// A heartbeat from the daemon, with the node's identity; `None` outside a cluster.
     Daemon(Option<Identity>),
+    /// The lease duration that the daemon has recorded, as it does when the node creates or joins a cluster. It sets the
+    /// guard's timeouts until the first grant, and gives no lease.
+    RecordedLease(Duration),
     /// Whether the node needs a disk process from now on.
     NeedsDisks(bool),
     /// A disk process has connected or reconnected.
@@ -194,6 +197,8 @@ impl Guard {
                 self.daemon.on_heartbeat(&self.times, now);
                 self.identify(identity, out);
             }
+            Event::RecordedLease(lease) if self.granted_at.is_none() => self.scale_times(lease),
+            Event::RecordedLease(_) => {}
             Event::NeedsDisks(needed) => {
                 self.disks = needed.then(|| self.disks.unwrap_or_else(|| Liveness::new(&self.times, now)));
             }
@@ -274,6 +279,11 @@ impl Guard {
         }
     }
 
+    fn scale_times(&mut self, lease: Duration) {
+        let Times { renew, daemon_silence, daemon_hung, .. } = Times::for_lease(lease);
+        self.times = Times { renew, lease, daemon_silence, daemon_hung, ..self.times };
+    }
+
     fn on_answer(&mut self, q: u64, answer: Answer, out: &mut Vec<Effect>) {
         let (Some(identity), Some(sent)) = (self.identity, self.sent_at.get(&q).copied()) else { return };
         match answer {
@@ -316,9 +326,8 @@ impl Guard {
         }
         let lease = Duration::from_millis(u64::from(grant.lease_ms));
         if lease != self.times.lease {
-            let Times { renew, daemon_silence, daemon_hung, .. } = Times::for_lease(lease);
-            self.times = Times { renew, lease, daemon_silence, daemon_hung, ..self.times };
-            self.next_renew = self.next_renew.min(sent + renew);
+            self.scale_times(lease);
+            self.next_renew = self.next_renew.min(sent + self.times.renew);
         }
         if let Some(scheduled) = grant.renew_in_ms.map(|ms| self.now + Duration::from_millis(ms.into())) {
             // The schedule only ever brings a request forward, so it can't cost the lease (L13).

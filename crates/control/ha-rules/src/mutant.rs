@@ -39,6 +39,8 @@ pub enum Mutant {
     SettlesWhileLoading,
     /// L9: a daemon that was slow to load the state gets no lease until it has settled.
     NoTimeToSettle,
+    /// L9: the daemon of a new node with a long lease has only the default time for its heartbeats.
+    IgnoresRecordedLease,
     /// L11: a majority that has just formed does not wait for the other nodes.
     NoGrace,
     /// L11: after a short loss of the majority, nodes are declared dead before they can reconnect.

@@ -22,6 +22,7 @@ impl Guard {
                 self.daemon.on_connect(self.now);
                 return Event::Daemon(self.identity);
             }
+            Event::RecordedLease(_) if broken.is(Mutant::IgnoresRecordedLease) => return Event::Tick,
             Event::Register { protection: protection @ Protection::Pause, .. }
                 if broken.is(Mutant::KilledOnTimeout) || broken.is(Mutant::ContinuedOnTimeout) =>
             {

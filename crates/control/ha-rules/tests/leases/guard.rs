@@ -244,6 +244,25 @@ fn a_daemon_that_hangs_is_replaced_and_a_lease_ends_without_it() {
     );
 }
 
+/// A long lease is the mark of a slow machine, which is slowest while it creates or joins a cluster.
+#[test]
+fn a_recorded_lease_sets_the_timeouts_until_the_first_grant() {
+    caught(
+        Mutant::IgnoresRecordedLease,
+        "
+       0  recorded 30000       |
+       0  daemon none          |
+   17999  tick                 |
+   18000  tick                 | replace-daemon
+   20000  daemon 7             | drop-address; renew 1 as 7 to all
+   20001  granted 1 7 5 1      | lease 21000
+   20002  recorded 30000       |
+   20003  daemon 7             |
+   23003  tick                 | drop-address; lease 21000; replace-daemon; renew 2 as 7 to all
+    ",
+    );
+}
+
 #[test]
 fn outside_a_cluster_nothing_is_asked_for_and_what_is_stopped_stays() {
     holds(

@@ -121,6 +121,7 @@ impl Machine for GuardTable {
                 let hint = hint.parse().ok().map(NodeId);
                 Event::Answer { q: number(q), answer: message::Answer::NotMaster(hint) }
             }
+            ["recorded", lease] => Event::RecordedLease(ms(number(lease))),
             ["tick"] => Event::Tick,
             other => panic!("{other:?} is no event of a guard"),
         };
