@@ -32,7 +32,7 @@ build_tests() {
 }
 
 # usage: run_nextest PROFILE [NEXTEST_ARGUMENT...]
-# Runs tests and prints the ten slowest, also after a failure.
+# Runs tests, and prints the ten slowest and the start of each failure's message: CI may keep only the end of the output.
 run_nextest() {
 	times=target/nextest/$1/junit.xml
 	rm -f "$times"
@@ -42,6 +42,9 @@ run_nextest() {
 		say "slowest tests (all timings are in $times)"
 		sed -n 's/^ *<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([0-9.]*\)".*/\3 \2 \1/p' "$times" |
 			LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 10 { printf "%9.1f s  %s %s\n", $1, $2, $3 }'
+		awk '/<failure [^>]*[^\/]>/ { left = 6; sub(/.*<failure [^>]*>/, "") } /^stack backtrace/ { left = 0 }
+			left-- > 0 { if (sub(/<\/failure>.*/, "")) left = 0; print substr($0, 1, 400) }' "$times" |
+			sed "s/&apos;/'/g; s/&quot;/\"/g; s/&lt;/</g; s/&gt;/>/g; s/&amp;/\\&/g"
 	fi
 	return "$status"
 }
