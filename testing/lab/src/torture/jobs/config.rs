@@ -23,6 +23,7 @@ pub(super) fn interrupt(trial: &mut Trial<'_, '_>) -> anyhow::Result<()> {
             ensure!(trial.cardume("network list")?.contains("applied"), "there is none");
             Ok(())
         })?;
+        ensure!(!applying.is_finished(), "the file was applied before the power could be cut");
         trial.cut_power()?;
         anyhow::Ok(applying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
     })?;
