@@ -134,6 +134,7 @@ async fn an_idle_connection_from_an_address_that_is_gone_is_replaced_unnoticed()
     let server = serve_with(&cluster.node(1), probe.clone(), ([127, 0, 0, 2], 0).into()).await;
     let client = cluster.client(2);
     call(&client, server.local_addr(), "/echo").await.unwrap();
+    ip("route del local 127.0.0.2 table local");
     ip("address del 192.0.2.1/32 dev lo");
     call(&client, server.local_addr(), "/echo").await.unwrap();
     assert_eq!(probe.calls(), 2);
