@@ -59,13 +59,6 @@ pub enum Lane {
     Bulk,
 }
 
-impl Lane {
-    /// Whether its requests may safely arrive twice.
-    pub(crate) fn is_repeatable(self) -> bool {
-        matches!(self, Self::Raft | Self::Lease)
-    }
-}
-
 /// Calls other nodes. Cloning gives another handle on the same connections.
 #[derive(Clone)]
 pub struct Client(Arc<Inner>);
@@ -216,7 +209,7 @@ impl Client {
     fn take_idle(&self, target: Target) -> Option<Connection> {
         let mut idle = std::iter::from_fn(|| self.0.idle.lock().get_mut(&target)?.pop());
         // Heartbeats and renewals are too frequent for the check, and a lost one is simply sent again.
-        idle.find(|connection| target.lane.is_repeatable() || !connection.has_lost_its_source())
+        idle.find(|connection| target.lane == Lane::Raft || !connection.has_lost_its_source())
     }
 
     fn return_to_pool(&self, target: Target, connection: Connection) {

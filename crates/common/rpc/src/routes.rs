@@ -100,7 +100,7 @@ impl Client {
         let Some(pair) = self.routes().pair(node, addr) else {
             return self.call_at(node, addr, lane, path, body, within).await;
         };
-        if lane.is_repeatable() {
+        if matches!(lane, Lane::Raft | Lane::Lease) {
             return self.hedge(node, pair, lane, path, body, within).await.1;
         }
         let (used, left) = self.choose(node, addr, lane, path, within).await?;
