@@ -141,6 +141,15 @@ impl GuardLink {
         }
     }
 
+    /// Tells a running guard the lease duration that was just recorded. A later guard reads the record.
+    pub fn report_recorded_lease(&self, lease_ms: u32) {
+        if let Some(out) = &self.state.lock().out {
+            let _ = out.send(ToGuard::RecordedLease(lease_ms));
+            // Only a heartbeat moves the deadline for the next one.
+            let _ = out.send(ToGuard::Tick(*self.membership.borrow()));
+        }
+    }
+
     /// Keeps passing the lease on to disks that this daemon serves itself.
     pub async fn forward_lease(&self, to: &DiskLink) {
         let mut until = self.lease();

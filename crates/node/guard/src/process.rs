@@ -84,8 +84,8 @@ pub(super) enum Input {
     Disconnected(u64),
     /// An answer to a renewal request.
     Answer(u64, Answer),
-    /// The node's identity was loaded, and the lease duration that is recorded beside it.
-    Identity(IdentityKey, Result<Client, String>, Duration),
+    /// The node's identity was loaded.
+    Identity(IdentityKey, Result<Client, String>),
     /// A guest's process has exited.
     Exited(RunId, Arc<VmHandle>),
 }
@@ -111,7 +111,7 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
         machine: Guard::new(config.times, boottime()),
         guests: Guests::new(runs, boot, config.watchdog.clone(), sender.clone()),
         watchdog: config.watchdog.clone().map(Watchdog::new),
-        renewals: Renewals::new(config.state_dir.clone(), sender.clone()),
+        renewals: Renewals::new(files::identity_dir(&config.state_dir), sender.clone()),
         daemon: Supervisor::new("daemon", config.daemon[0].clone(), config.daemon.clone(), config.run_dir.clone()),
         disks,
         connection: None,
@@ -255,8 +255,7 @@ impl Process {
                     self.guests.resume_if_paused(&granted);
                 }
             }
-            Input::Identity(whose, loaded, lease) => {
-                self.step(Event::RecordedLease(lease)).await;
+            Input::Identity(whose, loaded) => {
                 self.renewals.on_loaded(whose, loaded, self.guests.peers(), self.machine.lease());
             }
             Input::Exited(run, process) => {
@@ -297,6 +296,7 @@ impl Process {
                 self.disks.set_needed(needed);
                 self.step(Event::NeedsDisks(needed)).await;
             }
+            ToGuard::RecordedLease(ms) => self.step(Event::RecordedLease(Duration::from_millis(ms.into()))).await,
             ToGuard::Ended(run) => {
                 if self.guests.on_ended(run) {
                     self.step(Event::Ended(run)).await;

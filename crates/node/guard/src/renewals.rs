@@ -17,7 +17,7 @@ pub const LEASE_PATH: &str = "/lease";
 
 /// The client for renewal requests, which uses the identity in the state directory.
 pub(super) struct Renewals {
-    state_dir: PathBuf,
+    identity_dir: PathBuf,
     client: Option<(IdentityKey, Client)>,
     /// The identity that is being loaded in the background.
     loading: Option<IdentityKey>,
@@ -32,8 +32,8 @@ pub(super) struct Renewals {
 pub(super) type IdentityKey = (Incarnation, NodeId);
 
 impl Renewals {
-    pub fn new(state_dir: PathBuf, inbox: mpsc::UnboundedSender<Input>) -> Self {
-        Self { state_dir, client: None, loading: None, is_stale: false, waiting: None, inbox }
+    pub fn new(identity_dir: PathBuf, inbox: mpsc::UnboundedSender<Input>) -> Self {
+        Self { identity_dir, client: None, loading: None, is_stale: false, waiting: None, inbox }
     }
 
     /// Causes the identity to be reloaded before the next request.
@@ -48,9 +48,8 @@ impl Renewals {
             return;
         }
         (self.loading, self.is_stale) = (Some(key), false);
-        let (state_dir, inbox) = (self.state_dir.clone(), self.inbox.clone());
+        let (dir, inbox) = (self.identity_dir.clone(), self.inbox.clone());
         tokio::task::spawn_blocking(move || {
-            let (dir, lease) = (crate::files::identity_dir(&state_dir), crate::times(&state_dir).lease);
             let loaded = match rpc::Identity::load(&dir) {
                 Ok(Some(identity)) if identity.node_id() == key.1.0 => Ok(Client::new(Arc::new(identity))),
                 Ok(Some(_)) => Err("it belongs to another node".to_owned()),
@@ -58,7 +57,7 @@ impl Renewals {
                 Err(error) => Err(crate::chain(&error)),
             };
             // The guard may have exited.
-            let _ = inbox.send(Input::Identity(key, loaded, lease));
+            let _ = inbox.send(Input::Identity(key, loaded));
         });
     }
 
@@ -121,13 +120,13 @@ mod tests {
         let (dir, inc, old, new) = (tempfile::tempdir().unwrap(), Incarnation::default(), NodeId(1), NodeId(4));
         let (ca, key) = (ClusterCa::generate("test").unwrap(), NodeKey::generate().unwrap());
         let certificate = ca.sign_csr(&key.csr_pem("node").unwrap(), uuid::Uuid::new_v4(), new.0).unwrap();
-        let identity_dir = crate::files::identity_dir(dir.path());
+        let identity_dir = dir.path().join("identity");
         key.into_identity(&certificate, &ca.cert_pem()).unwrap().save(&identity_dir).unwrap();
         let (sender, mut inbox) = mpsc::unbounded_channel();
-        let mut renewals = Renewals::new(dir.path().into(), sender);
+        let mut renewals = Renewals::new(identity_dir, sender);
         let (peers, lease) = (Peers::default(), Duration::from_secs(1));
         let mut finish_loading = async |renewals: &mut Renewals| {
-            let Some(Input::Identity(key, loaded, _)) = inbox.recv().await else { panic!("nothing was loaded") };
+            let Some(Input::Identity(key, loaded)) = inbox.recv().await else { panic!("nothing was loaded") };
             renewals.on_loaded(key, loaded, &peers, lease);
         };
 

@@ -34,6 +34,8 @@ pub(super) enum ToGuard {
     Ended(RunId),
     /// Whether to keep a disk process running.
     NeedsDisks(bool),
+    /// The lease duration, in milliseconds, of the cluster that the node is about to create or join.
+    RecordedLease(u32),
 }
 
 /// A message from the disk process.

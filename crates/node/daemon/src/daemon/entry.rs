@@ -27,10 +27,16 @@ impl Daemon {
         self.roll_back_on_error(outcome).await
     }
 
+    /// Comes first when the node enters a cluster: a long lease marks a slow machine, and the timeouts grow with it.
+    fn record_lease(&self, lease_ms: u32) {
+        self.state_dir.save_lease_ms(lease_ms);
+        self.agent.lease.guard().report_recorded_lease(lease_ms);
+    }
+
     async fn bootstrap(self: &Arc<Self>, prepared: bootstrap::Bootstrap) -> Result<(), StartError> {
         let failed = |error: &dyn std::error::Error| StartError::Bootstrap(crate::chain(error));
         let identity = Arc::new(prepared.identity);
-        self.state_dir.save_lease_ms(prepared.lease_ms);
+        self.record_lease(prepared.lease_ms);
         let (key_set, keys) = prepared.keys;
         self.state_dir.keyring.add(key_set).map_err(|error| failed(&error))?;
         let (log, client) = self.open_log(&identity).await?;
@@ -124,7 +130,7 @@ impl Daemon {
 
     pub(super) async fn enter_new(self: &Arc<Self>, grant: joining::JoinGrant) -> Result<(), StartError> {
         self.state_dir.mark_witness(grant.is_witness);
-        self.state_dir.save_lease_ms(grant.lease_ms);
+        self.record_lease(grant.lease_ms);
         self.state_dir.set_bootstrap_peers(grant.candidates)?;
         let identity = Arc::new(grant.identity);
         let log = self.open_log(&identity).await?;
