@@ -1,11 +1,11 @@
 //! Backups to a target, and restores from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::backup::{BackupChange, Doubt, Location, Repository};
 use model::user::{Totp, UserChange, UserRole};
-use model::{AdminState, Command, Secret, State, Uuid};
+use model::{AdminState, Command, NodeId, Secret, State, Uuid};
 use parking_lot::Mutex;
 use protocol::agent::{Audit, BackupProgress, BackupTask, BootSigns, Call, Expiry, Onto, Reply};
 use protocol::backups::{BackupDisk, BackupEntry};
@@ -23,6 +23,19 @@ use crate::operations::{created, guest, modify, remove, shutdown, startup};
 pub type Stored = Arc<Mutex<Vec<(BackupEntry, Secret)>>>;
 /// The IDs of their receipts. The empty one is the mark of an adoption.
 pub type Receipts = Arc<Mutex<BTreeSet<String>>>;
+
+/// Gives the machines copies of their targets. Those that shared a target share its copy.
+pub fn copy_targets(machines: &mut BTreeMap<NodeId, Machine>) {
+    fn copy<'a, T: Clone + 'a>(handles: impl Iterator<Item = &'a mut Arc<Mutex<T>>>) {
+        let mut copies = BTreeMap::new();
+        for handle in handles {
+            let copy = copies.entry(Arc::as_ptr(handle)).or_insert_with(|| Arc::new(Mutex::new(handle.lock().clone())));
+            *handle = Arc::clone(copy);
+        }
+    }
+    copy(machines.values_mut().map(|machine| &mut machine.repository));
+    copy(machines.values_mut().map(|machine| &mut machine.receipts));
+}
 /// The receipt that is this cluster's stand-in.
 pub const STAND_IN: &str = "own stand-in";
 

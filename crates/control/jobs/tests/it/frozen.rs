@@ -24,35 +24,41 @@ fn calls_and_replies_are_read_and_written_as_they_were() {
     frozen::assert_messages::<Result<Reply, Failure>>("call-reply", &["Err"]);
 }
 
-/// Sets the case up and runs its job: replayed from the transcript as far as it goes, then executed by this build.
-fn play(case: &Case, level: Level, transcript: Transcript) -> (Arc<Lab>, JobId) {
+fn set_up(case: &Case, level: Level, transcript: Transcript) -> Arc<Lab> {
     let lab = Lab::at_level(level);
     lab.inner().transcript = transcript;
     (case.set_up)(&lab);
+    lab
+}
+
+/// Runs the case's job: replayed from its events, or executed by this build if there are none.
+fn replayed(case: &Case, prepared: &Lab, events: &[Event]) -> (Arc<Lab>, JobId) {
+    let lab = prepared.fork();
+    lab.inner().transcript = Transcript::Replaying(events.to_vec().into());
     let job = lab.run_job((case.op)());
     (lab, job)
 }
 
-fn replayed(case: &Case, level: Level, events: &[Event]) -> (Arc<Lab>, JobId) {
-    play(case, level, Transcript::Replaying(events.iter().cloned().collect()))
-}
-
 fn recorded(case: &Case) -> String {
-    let (lab, _) = play(case, Level::MAX, Transcript::Recording(Vec::new()));
+    let lab = set_up(case, Level::MAX, Transcript::Recording(Vec::new()));
+    lab.run_job((case.op)());
     let Transcript::Recording(events) = &lab.inner().transcript else { unreachable!() };
     serde_json::to_string(&(case.name, events)).unwrap() + "\n"
 }
 
-/// Calls `test` with each frozen case, its cluster's level, its events, and the index of the first event of its job.
-fn for_each_transcript(test: impl Fn(&Case, Level, &[Event], usize)) {
+/// Calls `test` with each frozen case, a cluster in which its set-up was replayed, and the events of its job.
+fn for_each_transcript(test: impl Fn(&Case, &Lab, &[Event])) {
     let cases = cases();
     for directory in frozen::levels(TRANSCRIPTS) {
         for line in frozen::text(&frozen::path(directory, TRANSCRIPTS)).lines() {
             let (name, events): (String, Vec<Event>) = serde_json::from_str(line).unwrap();
             let case = cases.iter().find(|case| case.name == name).unwrap_or_else(|| panic!("no case '{name}'"));
             let _place = PointReporter(format!("'{}' of level-{directory}/{TRANSCRIPTS}", case.name));
-            let set_up = events[..events.len() - 1].iter().rposition(|event| matches!(event, Event::Settled { .. }));
-            test(case, Level(directory), &events, set_up.map_or(0, |last| last + 1));
+            let last = events[..events.len() - 1].iter().rposition(|event| matches!(event, Event::Settled { .. }));
+            let (of_set_up, of_job) = events.split_at(last.map_or(0, |last| last + 1));
+            let prepared = set_up(case, Level(directory), Transcript::Replaying(of_set_up.to_vec().into()));
+            assert!(matches!(&prepared.inner().transcript, Transcript::Replaying(left) if left.is_empty()));
+            test(case, &prepared, of_job);
         }
     }
 }
@@ -79,12 +85,12 @@ fn ends_a_step(event: &Event) -> bool {
 /// a step that the released build did not have.
 #[test]
 fn a_job_that_a_released_build_left_is_finished_without_repeating_a_step() {
-    for_each_transcript(|case, level, events, first| {
-        let (finished, job) = replayed(case, level, events);
+    for_each_transcript(|case, prepared, events| {
+        let (finished, job) = replayed(case, prepared, events);
         let (end, all_steps) = (observable_state(&finished), steps(&finished, job));
-        for last in (first..events.len()).filter(|index| ends_a_step(&events[*index])) {
-            println!("'{}' at level {level}, stopped after event {last}", case.name);
-            let (lab, job) = replayed(case, level, &[&events[..=last], &events[events.len() - 1..]].concat());
+        for last in (0..events.len()).filter(|index| ends_a_step(&events[*index])) {
+            println!("'{}', stopped after event {last} of its job", case.name);
+            let (lab, job) = replayed(case, prepared, &[&events[..=last], &events[events.len() - 1..]].concat());
             assert!(lab.become_master(2).settle());
             let unknown: Vec<_> = steps(&lab, job).into_keys().filter(|step| !all_steps.contains_key(step)).collect();
             assert_eq!(unknown, [""; 0], "steps that the released build did not have");
@@ -101,8 +107,8 @@ fn a_job_that_a_released_build_left_is_finished_without_repeating_a_step() {
 #[test]
 fn steps_have_the_names_and_result_types_that_they_had() {
     let shapes = |(lab, job): (Arc<Lab>, JobId)| frozen::shape(&json!(steps(&lab, job)));
-    for_each_transcript(|case, level, events, first| {
-        assert_eq!(shapes(replayed(case, level, &events[..first])), shapes(replayed(case, level, events)));
+    for_each_transcript(|case, prepared, events| {
+        assert_eq!(shapes(replayed(case, prepared, &[])), shapes(replayed(case, prepared, events)));
     });
 }
 

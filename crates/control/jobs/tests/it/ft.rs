@@ -145,8 +145,8 @@ fn a_standby_vm_is_not_a_stray_run() {
 #[test]
 fn a_snapshot_that_was_begun_before_a_takeover_is_never_completed() {
     let mut rejected_cuts = 0;
-    for point in 1.. {
-        let (lab, session) = with_session();
+    let (prepared, session) = with_session();
+    for (point, lab) in prepared.forks() {
         let job = lab.submit(snapshots::take());
         lab.stop_at(point, Stop::Death);
         if lab.become_master(1).settle() {

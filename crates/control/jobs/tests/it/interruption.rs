@@ -326,8 +326,8 @@ fn repeats(said: &[String], undisturbed: &[String]) -> bool {
 }
 
 /// Runs the case uninterrupted. Returns its number of interruption points, its final state and its log.
-fn undisturbed(case: &Case) -> (usize, Vec<String>, Vec<String>) {
-    let lab = Lab::after(case.set_up);
+fn undisturbed(case: &Case, prepared: &Lab) -> (usize, Vec<String>, Vec<String>) {
+    let lab = prepared.fork();
     let job = lab.submit((case.op)());
     lab.stop_at(usize::MAX, Stop::Death);
     assert!(lab.become_master(1).settle());
@@ -338,8 +338,8 @@ fn undisturbed(case: &Case) -> (usize, Vec<String>, Vec<String>) {
     (points, observed, lines)
 }
 
-fn disturbed(case: &Case, points: &[usize], stop: Stop) -> (Arc<Lab>, JobId) {
-    let lab = Lab::after(case.set_up);
+fn disturbed(case: &Case, prepared: &Lab, points: &[usize], stop: Stop) -> (Arc<Lab>, JobId) {
+    let lab = prepared.fork();
     let job = lab.submit((case.op)());
     for (index, point) in points.iter().enumerate() {
         lab.stop_at(*point, stop);
@@ -385,10 +385,11 @@ fn interrupt(cases: fn() -> Vec<Case>, stop: Stop, stride: usize) {
     let mut opcodes = BTreeSet::new();
     for case in cases() {
         let stride = if opcodes.insert((case.op)().id()) { 1 } else { stride };
-        let (points, before, lines) = undisturbed(&case);
+        let prepared = Lab::after(case.set_up);
+        let (points, before, lines) = undisturbed(&case, &prepared);
         for point in (1..=points).step_by(stride) {
             let _place = PointReporter(format!("'{}', {stop:?} at {point}", case.name));
-            let (lab, job) = disturbed(&case, &[point], stop);
+            let (lab, job) = disturbed(&case, &prepared, &[point], stop);
             check(&case, &lab, job, &before, &lines);
         }
         println!("{}: {points} points", case.name);
@@ -434,11 +435,12 @@ mod long {
     fn two_masters_that_die_anywhere_are_replaced_without_a_trace() {
         let of = ["startup of what has crashed", "hard reboot", "node add"];
         for case in cases().into_iter().filter(|case| of.contains(&case.name)) {
-            let (points, before, lines) = undisturbed(&case);
+            let prepared = Lab::after(case.set_up);
+            let (points, before, lines) = undisturbed(&case, &prepared);
             for first in 1..=points {
                 for second in 1..=points {
                     let _place = PointReporter(format!("'{}', deaths at {first} and {second}", case.name));
-                    let (lab, job) = disturbed(&case, &[first, second], Stop::Death);
+                    let (lab, job) = disturbed(&case, &prepared, &[first, second], Stop::Death);
                     check(&case, &lab, job, &before, &lines);
                 }
             }

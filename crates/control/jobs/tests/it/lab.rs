@@ -44,7 +44,7 @@ pub enum Stop {
     UnknownOutcome,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Inner {
     pub state: Arc<State>,
     pub index: u64,
@@ -53,7 +53,6 @@ pub struct Inner {
     pub members: BTreeSet<NodeId>,
     /// Microseconds.
     pub clock: u64,
-    pub sleepers: Vec<(u64, oneshot::Sender<()>)>,
     pub uuids: u128,
     pub journal: Vec<String>,
     pub faults: Vec<(String, usize, Fault)>,
@@ -191,6 +190,8 @@ impl Inner {
 /// The cluster state that outlives a master.
 pub struct Lab {
     inner: Mutex<Inner>,
+    /// The master's tasks that sleep, and until when.
+    sleepers: Mutex<Vec<(u64, oneshot::Sender<()>)>>,
     pub states: watch::Sender<Arc<State>>,
     pub idle: Notify,
     pub gate: Notify,
@@ -229,12 +230,7 @@ impl Lab {
         let machines: BTreeMap<NodeId, Machine> = (1..=4).map(|id| (NodeId(id), Machine::new(NodeId(id)))).collect();
         let inner =
             Inner { members: machines.keys().copied().collect(), machines, clock: 1_000_000, ..Inner::default() };
-        let lab = Self {
-            inner: Mutex::new(inner),
-            states: watch::Sender::new(Arc::default()),
-            idle: Notify::new(),
-            gate: Notify::new(),
-        };
+        let lab = Self::of(inner);
         lab.apply(vec![testing::init(new_cluster(), new_node(1))]).unwrap();
         for number in 2..=4 {
             lab.apply(testing::add_node(new_node(number))).unwrap();
@@ -247,7 +243,36 @@ impl Lab {
             lab.apply(vec![Command::Arm { node, generation: lab.state().nodes[&node].generation }]).unwrap();
         }
         lab.raise_level(level);
-        Arc::new(lab)
+        lab
+    }
+
+    fn of(inner: Inner) -> Arc<Self> {
+        Arc::new(Self {
+            states: watch::Sender::new(Arc::clone(&inner.state)),
+            inner: Mutex::new(inner),
+            sleepers: Mutex::default(),
+            idle: Notify::new(),
+            gate: Notify::new(),
+        })
+    }
+
+    /// Returns an independent copy without a master, so that a set-up runs once for many variants of what follows.
+    pub fn fork(&self) -> Arc<Self> {
+        let mut inner = self.inner().clone();
+        crate::backups::copy_targets(&mut inner.machines);
+        Self::of(inner)
+    }
+
+    /// Returns a fork for each interruption point, without end.
+    pub fn forks(self: Arc<Self>) -> impl Iterator<Item = (usize, Arc<Self>)> {
+        (1..).map(move |point| (point, self.fork()))
+    }
+
+    /// Returns a receiver that is woken when the clock has advanced to `until`.
+    pub fn sleep_until(&self, until: u64) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.sleepers.lock().unwrap().push((until, sender));
+        receiver
     }
 
     pub fn raise_level(&self, level: Level) {
@@ -510,9 +535,10 @@ impl Lab {
             }
             return;
         }
-        inner.sleepers.sort_by_key(|(until, _)| *until);
-        while !inner.sleepers.is_empty() {
-            let (until, sleeper) = inner.sleepers.remove(0);
+        let mut sleepers = self.sleepers.lock().unwrap();
+        sleepers.sort_by_key(|(until, _)| *until);
+        while !sleepers.is_empty() {
+            let (until, sleeper) = sleepers.remove(0);
             if !sleeper.is_closed() {
                 inner.transcript.record(|| Event::Slept(until));
                 inner.clock = inner.clock.max(until);

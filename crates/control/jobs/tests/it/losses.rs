@@ -20,8 +20,9 @@ fn a_machine_that_is_lost_on_the_way_never_makes_two_guests_or_none() {
 /// interrupted job and the administrator's recovery.
 fn lose_machines(stride: usize) {
     let ops: [fn() -> Opcode; 2] = [|| migrate("vm1", |_| ()), || failover("vm1")];
+    let prepared = Lab::after(running);
     for op in ops {
-        let lab = Lab::after(running);
+        let lab = prepared.fork();
         let job = lab.submit(op());
         lab.stop_at(usize::MAX, crate::lab::Stop::Death);
         lab.become_master(1).settle();
@@ -33,7 +34,7 @@ fn lose_machines(stride: usize) {
                 for back in [false, true] {
                     let place = format!("{}, point {point}, node {node}, back {back}", op().summary());
                     let _place = PointReporter(place.clone());
-                    let lab = Lab::after(running);
+                    let lab = prepared.fork();
                     let job = lab.submit(op());
                     lab.stop_at(usize::MAX, crate::lab::Stop::Death);
                     lab.crash_at(point, node, back);

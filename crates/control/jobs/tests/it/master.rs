@@ -9,7 +9,6 @@ use jobs::{CallError, ProposeError, Runner, World};
 use model::{Applied, Command, JobId, NodeId, State, Timestamp, Uuid};
 use protocol::Failure;
 use protocol::agent::{Call, Reply};
-use tokio::sync::oneshot;
 
 use crate::lab::{Fault, Lab, Stop};
 use crate::machine::describe_call;
@@ -290,13 +289,7 @@ impl World for Master {
     }
 
     async fn sleep(&self, duration: Duration) {
-        let (sender, receiver) = oneshot::channel();
-        {
-            let mut inner = self.lab.inner();
-            let until = inner.clock + duration.as_micros() as u64;
-            inner.sleepers.push((until, sender));
-        }
-        let _ = receiver.await;
+        let _ = self.lab.sleep_until(self.now().0 + duration.as_micros() as u64).await;
     }
 
     fn new_uuid(&self) -> Uuid {

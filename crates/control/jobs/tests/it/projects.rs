@@ -203,8 +203,7 @@ fn a_change_undoes_nothing_that_happens_while_its_master_is_replaced() {
     let namesake = || [UserChange::Remove, UserChange::Add { role: UserRole::None, password_hash: None }].map(user);
     for meanwhile in [vec![removal()], namesake().into()] {
         let mut refusals = 0;
-        for point in 1.. {
-            let lab = Lab::after(class);
+        for (point, lab) in Lab::after(class).forks() {
             let job = lab.submit(on_class("OP_PROJECT_SET_PARAMS", json!({"max_instances": 3})));
             lab.stop_at(point, Stop::Death);
             if lab.become_master(2).settle() {

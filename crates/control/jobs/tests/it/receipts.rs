@@ -138,9 +138,9 @@ fn an_older_backup_that_vanishes_with_its_receipt_is_missed_by_the_count() {
 #[test]
 fn an_interrupted_backup_or_removal_leaves_the_count_right() {
     for opcode in [crate::backups::backup(), crate::identity::keep_last("vm1")] {
-        for point in 1.. {
-            let lab = with_two();
-            let _ = ["vm1"; 3].map(|name| back_up(&lab, name));
+        let prepared = with_two();
+        let _ = ["vm1"; 3].map(|name| back_up(&prepared, name));
+        for (point, lab) in prepared.forks() {
             let job = lab.submit(opcode.clone());
             lab.stop_at(point, Stop::Death);
             lab.become_master(1).settle();

@@ -151,8 +151,7 @@ fn a_new_mirrored_instance_gets_one_replica_on_the_last_server() {
 
 #[test]
 fn a_forced_restore_survives_the_loss_of_the_master_at_every_point() {
-    for point in 1.. {
-        let lab = without_node04(mirrored("vm1"), "node04", Some("node01"));
+    for (point, lab) in without_node04(mirrored("vm1"), "node04", Some("node01")).forks() {
         let job = lab.submit(restore(json!({"replace": true, "ignore_consistency": true})));
         lab.stop_at(point, Stop::Death);
         lab.become_master(1).settle();

@@ -10,9 +10,9 @@ use crate::moves::{assert_runs, only, running};
 
 /// Runs a job on a cluster in which vm1 runs on node01, once for each point at which its master can die.
 fn at_every_point(op: &Value, set_up: fn(&Arc<Lab>), check: fn(&Arc<Lab>)) {
-    for point in 1.. {
-        let lab = Lab::after(running);
-        set_up(&lab);
+    let prepared = Lab::after(running);
+    set_up(&prepared);
+    for (point, lab) in prepared.forks() {
         let job = lab.submit(serde_json::from_value(op.clone()).unwrap());
         lab.stop_at(point, Stop::Death);
         let undisturbed = lab.become_master(1).settle();

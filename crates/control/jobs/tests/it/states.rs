@@ -172,9 +172,9 @@ pub fn finish(lab: &Arc<Lab>, job: JobId) -> Result<(), Failure> {
 }
 
 /// Returns how a command's behaviour differs from its cell.
-fn check_cell(template: DiskTemplate, command: &str, status: &str, expected: &str) -> Result<(), String> {
-    let (lab, (op, has_effect)) = (lab_with(template, status), operation(command, template));
-    let before = lab.state();
+fn check_cell(lab: Arc<Lab>, template: DiskTemplate, command: &str, expected: &str) -> Result<(), String> {
+    let (op, has_effect) = operation(command, template);
+    let (before, status) = (lab.state(), status_of(&lab));
     let dry = finish(&lab, submit_dry(&lab, &op));
     if lab.state().instances != before.instances || status_of(&lab) != status {
         return Err("the dry run changed the instance".into());
@@ -205,6 +205,7 @@ fn check_table(template: DiskTemplate) {
     let rows: Vec<Vec<&str>> = TABLE.lines().filter(|line| line.starts_with("| ")).map(cells).collect();
     let statuses = &rows[0][3..rows[0].len() - 1];
     assert!(rows.len() > 20 && statuses.len() == 7);
+    let labs: Vec<_> = statuses.iter().map(|status| (status, lab_with(template, status))).collect();
     let mut differences = Vec::new();
     for row in &rows[1..] {
         let applies = match row[2] {
@@ -212,9 +213,9 @@ fn check_table(template: DiskTemplate) {
             "with disks" => template != DiskTemplate::Diskless,
             list => list.split("`, `").any(|name| name == template.name()),
         };
-        for (status, cell) in statuses.iter().zip(&row[3..]) {
+        for ((status, lab), cell) in labs.iter().zip(&row[3..]) {
             println!("{} in {status}", row[1]);
-            let checked = check_cell(template, row[1], status, if applies { cell } else { "no" });
+            let checked = check_cell(lab.fork(), template, row[1], if applies { cell } else { "no" });
             differences.extend(checked.err().map(|how| format!("{} in {status}: {how}", row[1])));
         }
     }

@@ -60,8 +60,7 @@ fn the_refusal_of_a_scheduled_backup_is_an_event() {
 
 #[test]
 fn a_change_is_recorded_once_wherever_the_master_dies() {
-    for point in 1.. {
-        let lab = with_instance();
+    for (point, lab) in with_instance().forks() {
         lab.submit(set(json!({"vcpus": 2})));
         lab.stop_at(point, Stop::Death);
         let was_undisturbed = lab.become_master(1).settle();

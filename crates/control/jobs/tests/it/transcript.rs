@@ -30,7 +30,7 @@ pub enum Event {
     },
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub enum Transcript {
     #[default]
     Off,
@@ -66,8 +66,7 @@ pub fn replay(lab: &Lab, master: &impl World) -> bool {
             Event::Expelled(node) => drop(runtime.block_on(master.expel(node, Ipv4Addr::UNSPECIFIED))),
             Event::Joined => lab.on_idle(),
             Event::Slept(until) => {
-                let (sleeper, _woken) = tokio::sync::oneshot::channel();
-                lab.inner().sleepers.push((until, sleeper));
+                let _woken = lab.sleep_until(until);
                 lab.on_idle();
             }
             Event::Settled { uuids } => {

@@ -78,8 +78,7 @@ fn failure(lab: &Arc<Lab>) -> String {
 #[test]
 fn a_node_is_updated_and_rebooted_once_wherever_the_master_dies() {
     // Every proposal and RPC has two points, so an odd stride meets both kinds.
-    for point in (1..).step_by(3) {
-        let lab = Lab::after(running);
+    for (point, lab) in Lab::after(running).forks().step_by(3) {
         let job = lab.submit(update_node01());
         lab.stop_at(point, Stop::Death);
         let undisturbed = lab.become_master(2).settle();
@@ -153,8 +152,7 @@ fn the_update_stops_if_the_installation_has_cost_a_node_its_guests() {
 
 #[test]
 fn a_resumed_job_disturbs_no_node_while_another_is_down() {
-    for point in (1..).step_by(3) {
-        let lab = Lab::after(running);
+    for (point, lab) in Lab::after(running).forks().step_by(3) {
         let job = lab.submit(update_node01());
         lab.stop_at(point, Stop::Death);
         lab.become_master(2).settle();

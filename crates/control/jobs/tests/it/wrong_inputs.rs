@@ -196,8 +196,9 @@ fn every_opcode_has_a_case() {
 #[test]
 fn a_dry_run_refuses_what_the_real_run_refuses() {
     let mut differences = Vec::new();
+    let prepared = Lab::after(set_up);
     for (id, parameters, refusal) in cases() {
-        let (lab, op) = (Lab::after(set_up), opcode(id, parameters));
+        let (lab, op) = (prepared.fork(), opcode(id, parameters));
         let dry = finish(&lab, submit_dry(&lab, &op));
         let real = finish(&lab, lab.submit(op));
         if dry != real || !real.as_ref().is_err_and(|failure| failure.text.contains(refusal)) {
