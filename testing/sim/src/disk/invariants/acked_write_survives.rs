@@ -4,22 +4,23 @@ use crate::disk::log::node_id;
 use crate::disk::world::World;
 
 pub fn check(world: &World) -> Option<String> {
+    let oracle = &world.oracle;
     for (index, node) in world.nodes.iter().enumerate() {
         if !world.log.mirror().is_member_on(node_id(index)) || world.restored == Some(index) {
             continue;
         }
-        for unit in 0..world.oracle.units() {
-            let durable = world.oracle.allowed_durable(unit);
-            if !durable.contains(&node.backing.durable[unit]) {
-                let holds = node.backing.durable[unit];
+        for unit in 0..oracle.units() {
+            let (holds, kept) = (node.backing.cache[unit], node.backing.durable[unit]);
+            if !oracle.allows_durable(unit, kept) {
+                let durable = oracle.allowed_durable(unit);
                 return Some(format!(
-                    "I2: unit {unit} of member {index} durably holds {holds:#x}, of flushed writes {durable:x?}"
+                    "I2: unit {unit} of member {index} durably holds {kept:#x}, of flushed writes {durable:x?}"
                 ));
             }
             // A member that lost power may lack unflushed writes.
-            let allowed = if node.relaxed { durable } else { world.oracle.allowed(unit) };
-            if !allowed.contains(&node.backing.cache[unit]) {
-                let holds = node.backing.cache[unit];
+            let is_allowed = if node.relaxed { oracle.allows_durable(unit, holds) } else { oracle.allows(unit, holds) };
+            if !is_allowed {
+                let allowed = if node.relaxed { oracle.allowed_durable(unit) } else { oracle.allowed(unit) };
                 return Some(format!("I2: unit {unit} of member {index} holds {holds:#x}, of writes {allowed:x?}"));
             }
         }
