@@ -99,7 +99,7 @@ impl Guest {
     /// Returns the expected content of the start of the disk. The guest must be paused.
     pub fn expected(&self) -> Vec<u8> {
         assert!(self.workers.is_empty());
-        self.parts.iter().flat_map(|part| part.lock().unwrap().clone()).collect()
+        self.parts.iter().map(|part| part.lock().unwrap().clone()).collect::<Vec<_>>().concat()
     }
 
     /// Reads everything and checks it. The guest must be paused.
@@ -115,7 +115,10 @@ impl Guest {
 /// Asserts equality, reporting only the first difference.
 pub fn assert_same(found: &[u8], expected: &[u8], at: u64) {
     assert_eq!(found.len(), expected.len());
-    if let Some(first) = found.iter().zip(expected).position(|(found, expected)| found != expected) {
+    // Whole slices first: without optimisation, a loop over the bytes is a thousand times slower.
+    if found != expected
+        && let Some(first) = found.iter().zip(expected).position(|(found, expected)| found != expected)
+    {
         let (here, sector) = (at + first as u64, first / SECTOR * SECTOR);
         let stamp = |bytes: &[u8]| u64::from_le_bytes(bytes[sector..sector + 8].try_into().unwrap());
         panic!("byte {here}: version {} instead of {}", stamp(found), stamp(expected));
@@ -170,12 +173,8 @@ impl Worker {
                 }
                 kind => {
                     let stamp = self.rng.next_u64() | 1;
-                    let data: Bytes = (0..count)
-                        .flat_map(|sector| {
-                            [stamp, offset + sector, !stamp, 7].map(u64::to_le_bytes).concat().repeat(16)
-                        })
-                        .collect::<Vec<u8>>()
-                        .into();
+                    let sector = |number| [stamp, offset + number, !stamp, 7].map(u64::to_le_bytes).concat().repeat(16);
+                    let data = Bytes::from((0..count).map(sector).collect::<Vec<_>>().concat());
                     self.submit(Op::Write(offset, data.clone(), kind == 5)).await;
                     self.part.lock().unwrap()[from..from + len].copy_from_slice(&data);
                 }

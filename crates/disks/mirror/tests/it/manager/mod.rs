@@ -197,7 +197,7 @@ async fn compare(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn
         let content = lab.content(*node, disk);
         let expected = guest.expected();
         assert_same(&content[..expected.len()], &expected, 0);
-        assert!(content[expected.len()..].iter().all(|byte| *byte == 0));
+        assert!(content[expected.len()..] == vec![0; content.len() - expected.len()]);
     }
 }
 
