@@ -69,6 +69,17 @@ fn a_plain_disk_never_shows_old_data() {
 }
 
 #[test]
+fn a_witness_is_not_told_to_create_the_volume_group() {
+    let cluster = up(1, true);
+    install_lvm_stand_in(&cluster, "node01");
+    let cluster = form(cluster, &["--lease=10000", "--vg-name=shm"]);
+    let verified = cluster.run("node01", "cardume cluster verify").stdout;
+    assert!(verified.contains("Other Notes"), "{verified}");
+    let log = cluster.daemon_log("witness");
+    assert!(!log.contains("volume group"), "{log}");
+}
+
+#[test]
 fn a_file_that_has_outgrown_its_recorded_size_is_not_copied_in_part() {
     let cluster = formed_with_shared_storage(1, false);
     cluster.ok("node01", &format!("{} -s 6m vm2", ADD.replace("plain", "file")));

@@ -345,7 +345,10 @@ impl Agent {
                 },
                 Facts { file_storage_dir, volumes, pools, soon, survey } => {
                     let inventory = async { Some(self.machines.inventory(survey.as_ref()?, soon).await) };
-                    let facts = self.inspector.facts(Path::new(&file_storage_dir), &volumes, soon);
+                    // A witness has no volume group, and need not have LVM.
+                    let is_witness = member.state().nodes.get(&member.id).is_some_and(|own| !own.vm_capable);
+                    let volumes = if is_witness { "" } else { &volumes };
+                    let facts = self.inspector.facts(Path::new(&file_storage_dir), volumes, soon);
                     let added = self.inspector.pool_states(pools, member.id, soon);
                     let (facts, added, inventory) = tokio::join!(facts, added, inventory);
                     // The shared directory is measured only in the background.
