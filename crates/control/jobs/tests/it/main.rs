@@ -36,6 +36,7 @@ mod hooks;
 mod identity;
 mod images;
 mod interruption;
+mod invariants;
 mod lab;
 mod losses;
 mod machine;
