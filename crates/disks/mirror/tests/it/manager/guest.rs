@@ -115,7 +115,7 @@ impl Guest {
 /// Asserts equality, reporting only the first difference.
 pub fn assert_same(found: &[u8], expected: &[u8], at: u64) {
     assert_eq!(found.len(), expected.len());
-    // Whole slices first: without optimisation, a loop over the bytes is a thousand times slower.
+    // Whole slices first: without optimisation, a loop over the bytes is far slower.
     if found != expected
         && let Some(first) = found.iter().zip(expected).position(|(found, expected)| found != expected)
     {
